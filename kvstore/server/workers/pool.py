@@ -58,9 +58,6 @@ START_TIMEOUT: Final = 30.0
 """Seconds that a worker may take to start on a busy machine before the node gives up on it."""
 _EXIT_TIMEOUT: Final = 1.0
 """Seconds to wait for a worker to exit after its channel has closed."""
-_RELAY_IDLE_TIMEOUT: Final = 900.0
-"""Idle timeout of a relay in seconds; longer than that of its client's connection."""
-
 _FIRST_CALL_TIMEOUT: Final = 0.5
 """Seconds to wait for a new connection's first call. After that, it goes to a worker anyway."""
 _MAX_NEW_CONNECTIONS: Final = 256
@@ -103,7 +100,6 @@ class WorkerPool:
         self._relays = AsyncServer(
             max_record=PEER_RECORD_MAX,
             max_connections=self._connections_per_worker * max(options.workers, 1),
-            idle_timeout=_RELAY_IDLE_TIMEOUT,
             flavors=accepted_flavors(options.keytab),
         )
         self.add = self._relays.add

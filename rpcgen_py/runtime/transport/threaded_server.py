@@ -97,12 +97,15 @@ class Server:
       separately of unsent replies (default: depends on `max_length`)
     - `max_datagram`: the largest UDP reply in bytes (default: 8800)
     - `idle_timeout`: seconds without a complete or running call after which a connection is closed.
-      Closing may be up to 25% late (default: 300)
+      Closing may be up to 25% late. By default there is no limit, because clients in C never
+      connect again. TCP keep-alive finds a client whose host is gone within 5 minutes, and a
+      client that stops in the middle of a call is disconnected after the same time
     - `evict_after`: seconds without a call after which a connection can be closed to make room for
       another (default: 5)
     - `send_timeout`: seconds that a client may take to read 64 KiB of replies (default: 30). A
       client that sends a large call at this rate or faster is not idle
-    - `handshake_timeout`: with `tls`, seconds until the first call (default: 10)
+    - `handshake_timeout`: with `tls`, seconds until the first call (default: 10, or no limit if
+      TLS is not required)
 
     Raises ValueError if a file of `tls` is missing or invalid, or if `max_connections`,
     `max_workers` or `max_queued` is below 1.

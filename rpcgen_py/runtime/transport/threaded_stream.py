@@ -158,9 +158,11 @@ class ThreadedServerStream:
             return
         size, missing = self._parser.buffered_size, self._parser.fragment_remaining
         received, self._partial_size = size - self._partial_size, size
-        if received > 0:  # a client that sends a large call fast enough is not idle
+        if received == size > 0:  # a call has begun, perhaps after a long pause
+            self._used_at = now
+        elif received > 0:  # a client that sends a large call fast enough is not idle
             self._used_at = min(now, self._used_at + self._limits.max_transfer_time(received))
-        if now - self._used_at > self._limits.idle_timeout:
+        if now - self._used_at > self._limits.max_idle_time(is_stalled=size > 0):
             log.info("%s is idle: closing", self.connection.peer)
             self.hang_up()
         elif received or not missing:

@@ -22,7 +22,12 @@ from rpcgen_py.runtime.tls.session import (
     start_server_tls,
     tls_error,
 )
-from rpcgen_py.runtime.transport.sockets import DONT_WAIT, set_operation_timeout
+from rpcgen_py.runtime.transport.sockets import (
+    DONT_WAIT,
+    READABLE,
+    await_events,
+    set_operation_timeout,
+)
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.address import Address
@@ -187,6 +192,9 @@ class ThreadedPendingHandshake:
             while (remaining := deadline - monotonic()) > 0:
                 set_operation_timeout(sock, remaining)
                 sock.sendall(message)
+                message = b""
+                if not await_events(sock, READABLE, deadline - monotonic()):
+                    continue
                 if not (data := sock.recv(_RECEIVE_SIZE)):
                     raise ConnectionResetError("the client has disconnected")
                 message = steps.send(data)
