@@ -186,7 +186,7 @@ class ThreadedPendingHandshake:
         fails, log the reason, close the connection, and return None.
         """
         sock, deadline = self._socket, monotonic() + timeout
-        steps = start_server_tls(contexts)
+        steps = start_server_tls(contexts, self._peer)
         message = next(steps)
         try:
             while (remaining := deadline - monotonic()) > 0:
