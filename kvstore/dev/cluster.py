@@ -18,6 +18,9 @@ from kvstore.dev.directory import ClusterError, ClusterMismatchError, create_cer
 from kvstore.errors import KvError
 from kvstore.service.status import STATUS_PAGE
 from rpcgen_py.runtime.address import Address
+from rpcgen_py.runtime.errors import RpcError
+from rpcgen_py.runtime.rpcbind.client import Rpcbind, parse_universal
+from rpcgen_py.runtime.rpcbind.locate import PORT as RPCBIND_PORT
 from rpcgen_py.runtime.transport.listeners import bind
 
 if TYPE_CHECKING:
@@ -47,6 +50,8 @@ class StartOptions(NamedTuple):
     port: int | None = None
     tls: bool = False
     """Create certificates for a new cluster, and encrypt its connections."""
+    rpcbind: bool = False
+    """Let the nodes register with this host's rpcbind."""
     kvd: Sequence[str] = ()
     """Extra `kvd` options for each node."""
     under: Sequence[str] = ()
@@ -99,11 +104,14 @@ def start(
                 started_nodes.append(node)
                 peers = [peer for peer in nodes if peer != node]
                 launch(node, sockets[node.port], peers, options)
-            return _await_leader(nodes, options.timeout, report)
+            nodes = _await_leader(nodes, options.timeout, report)
+            if options.rpcbind:
+                _report_registration(nodes, report)
         except BaseException:
             for node in started_nodes:
                 _stop_node(node)
             raise
+        return nodes
 
 
 @contextmanager
@@ -217,7 +225,7 @@ def launch(
         *(f"--listen=fd://{listener.fileno()}" for listener in sockets),
         f"--advertise={node.address}",
         f"--data-dir={node.data}",
-        "--no-rpcbind",
+        *([] if options.rpcbind else ["--no-rpcbind"]),
     ]
     if addresses := [f"{peer.id}@{peer.address}" for peer in peers]:
         command.append(f"--peers={','.join(addresses)}")
@@ -267,6 +275,21 @@ def _await_leader(
             reason = f"{', '.join(missing)} did not reply" if missing else "the nodes do not agree"
             raise ClusterError(f"no leader in {timeout:g} s: {reason}; see {nodes[0].log}")
         time.sleep(0.05)
+
+
+def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> None:
+    """Ask rpcbind for the store, as a C program does, and report the result if rpcbind runs."""
+    try:
+        with Rpcbind(Address("tcp", "127.0.0.1", RPCBIND_PORT), timeout=1.0) as rpcbind:
+            address = rpcbind.get_address(kv.KV_V1.program, kv.KV_V1.number, "tcp")
+    except RpcError:
+        return
+    port = address and parse_universal(address)[1]
+    if any(node.port == port for node in nodes):
+        report('registered with rpcbind: C programs find the cluster at "localhost"')
+    else:
+        reason = f"another server is, at port {port}" if port else f"see {nodes[0].log}"
+        report(f"not registered with rpcbind: {reason}; C programs must name the port")
 
 
 def _status_page_url(reply: StatusReply) -> str:

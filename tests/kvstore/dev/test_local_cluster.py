@@ -29,6 +29,8 @@ def cluster(directory: Path, *arguments: str) -> subprocess.CompletedProcess[byt
     """Run `kvctl cluster`. If no port is given for a new cluster, pick an unused one."""
     if arguments[:2] == ("start", "-n") and len(arguments) == 3:
         arguments += (f"--port={free_ports(int(arguments[2]))[0]}",)
+    if arguments[0] == "start":
+        arguments += ("--no-rpcbind",)
     return kvctl("cluster", arguments[0], f"--dir={directory}", *arguments[1:])
 
 

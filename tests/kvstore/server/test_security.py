@@ -69,7 +69,7 @@ def test_encrypted_cluster_hides_keys_and_values(tmp_path: Path) -> None:
     directory = f"--dir={tmp_path / 'cluster'}"
     port = free_ports(3)[0]
     with capture(key.encode(), value.encode(), plain.encode()) as captured_words:
-        result = kvctl("cluster", "start", "--tls", directory, f"--port={port}")
+        result = kvctl("cluster", "start", "--tls", "--no-rpcbind", directory, f"--port={port}")
         try:
             assert result.returncode == 0, result.stderr
             lines = result.stdout.decode().splitlines()
