@@ -1,4 +1,4 @@
-"""A relay between NFS clients and a node that lets a test interrupt a call."""
+"""A relay between clients and a node that lets a test interrupt a call."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ class Interruption(NamedTuple):
 class InterruptingRelay:
     """A relay that forwards connections to the local port `target`, which a test may change."""
 
-    def __init__(self, target: int) -> None:
+    def __init__(self, target: int, program: int = NFS) -> None:
+        self._program = program
         self.target = target
         self._interruptions: list[Interruption] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -50,7 +51,7 @@ class InterruptingRelay:
         *,
         is_executed: bool = False,
     ) -> threading.Event:
-        """Interrupt the next call of an NFS procedure, and close its connection.
+        """Interrupt the next call of a procedure of `program`, and close its connection.
 
         `action` runs before the connection is closed, so the client cannot reconnect earlier.
         Return an event that is set afterwards.
@@ -82,7 +83,7 @@ class InterruptingRelay:
                     ),
                     None,
                 )
-                if program == NFS and interruption is not None:
+                if program == self._program and interruption is not None:
                     self._interruptions.remove(interruption)
                     if not interruption.is_executed:
                         _run_action(interruption)
