@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import os
+import runpy
 import signal
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
+from ipc_suite import futex
 from ipc_suite.errors import ClosedError, IpcTimeout
 from ipc_suite.mutex import RECHECK_INTERVAL, Condition, Mutex
 from tests.breakpoints import fork, was_killed
@@ -54,6 +59,64 @@ async def test_tasks_exclude_each_other(name: str, kind: type[Mutex]) -> None:
     await asyncio.gather(*(add() for _ in range(3)))
     assert number == 60
     assert not mutex.locked()
+
+
+WITHOUT_CLOCKLOCK = """
+import ctypes, sys, threading
+
+class Musl(ctypes.CDLL):
+    def __getitem__(self, name):
+        if name == "pthread_mutex_clocklock":
+            raise AttributeError(name)
+        return super().__getitem__(name)
+
+ctypes.CDLL = Musl
+from ipc_suite import Mutex
+
+mutex = Mutex(sys.argv[1])
+print(mutex.acquire(timeout=0.1), flush=True)
+print(mutex.acquire(timeout=30), flush=True)
+mutex.release()
+mutex.close()
+"""
+
+
+def test_waiting_works_with_musl(name: str) -> None:
+    mutex = Mutex(name)
+    mutex.acquire()
+    argv = [sys.executable, "-c", WITHOUT_CLOCKLOCK, name]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as process:
+        first_result = process.stdout.readline()
+        mutex.release()
+        assert (first_result, process.stdout.read()) == ("False\n", "True\n")
+    mutex.close()
+
+
+@pytest.mark.parametrize(
+    ("machine", "bits", "number"),
+    [
+        ("x86_64", 64, 202),
+        ("x86_64", 32, 240),
+        ("i686", 32, 240),
+        ("i686", 64, 202),  # under `setarch i686`
+        ("aarch64", 64, 98),
+        ("aarch64", 32, 240),
+        ("armv6l", 32, 240),
+        ("ppc64le", 64, 221),
+        ("s390x", 64, 238),
+    ],
+)
+def test_futex_call_fits_python(
+    machine: str, bits: int, number: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    library = Mock(**{"syscall.return_value": 0})
+    with monkeypatch.context() as patched:
+        patched.setattr("platform.machine", lambda: machine)
+        patched.setattr("sys.maxsize", (1 << bits - 1) - 1)
+        patched.setattr("ctypes.PyDLL", Mock(return_value=library))
+        module = runpy.run_path(futex.__file__)
+    module["wake"](futex.Word())
+    assert library.syscall.call_args.args[0].value == number
 
 
 def test_release_in_other_thread_is_rejected(name: str) -> None:
