@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import xdrlib3
 
+from rpcgen_py import xdr_types
 from rpcgen_py.cli.main import main
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.frontend import load
@@ -163,6 +165,7 @@ def test_invalid_data_is_rejected_with_path(
         ("flag", 1, "expected a bool, not 1"),
         ("paint", 2, "2 is not a value of enum color"),
         ("f32", 1e39, "1e+39 does not fit 32 bits"),
+        ("f32", 10**39, f"{10**39} does not fit 32 bits"),
         ("f64", "1", "expected a float, not '1'"),
         ("text3", "abcd", "4 bytes, at most 3"),
         ("text3", "éé", "4 bytes, at most 3"),
@@ -415,3 +418,14 @@ def test_missing_external_codec_is_reported(
     option = f"--external=c_name={target}"
     assert main(["encode", str(source), "record", "{}", "--hex", "--fill", option]) == 2
     assert capsys.readouterr().err.count("\n") == 1
+
+
+def test_xdrlib3_reads_and_writes_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check that tests which compare with the interpreter compare with foreign code."""
+    monkeypatch.setattr(xdrlib3.Unpacker, "unpack_int", lambda _: 7)
+    monkeypatch.setattr(xdrlib3.Packer, "pack_int", lambda packer, _: packer.pack_uint(7))
+    integer = xdr_types.Integer(32, signed=True)
+    assert encode({}, integer, 0) == b"\0\0\0\7"
+    assert decode_at({}, integer, bytes(4), 0, 4)[0] == 7
+    # Arrays are read at once, which is much faster.
+    assert decode({}, xdr_types.FixedArray(integer, 2), bytes(8)) == [0, 0]
