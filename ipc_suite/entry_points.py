@@ -18,19 +18,24 @@ def main() -> int:
         exit_unsupported_system("ipc_suite", "Linux")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     from ipc_suite.cli.main import PROGRAM
+    from ipc_suite.errors import MissingPackageError, importing_for
 
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, _exit)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # respect nohup
         signal.signal(signal.SIGHUP, _exit)
     try:
-        return PROGRAM.run()
+        with importing_for("ipc_suite"):
+            return PROGRAM.run()
+    except MissingPackageError as error:
+        sys.stderr.write(f"{error}\n")
+        return 1
     except ModuleNotFoundError as error:
-        if error.name is None or error.name.startswith(("ipc_suite", "rpcgen_py")):
+        if error.name != "PIL":
             raise
         from rpcgen_py.requirements import install_command
 
-        command = install_command("pictures" if error.name == "PIL" else "ipc")
+        command = install_command("pictures")
         sys.stderr.write(f"ipc_suite: the Python package {error.name} is missing; run: {command}\n")
         return 1
 

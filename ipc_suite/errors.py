@@ -2,6 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_REQUIREMENTS: Final = {
+    "atomicshm": "'atomicshm>=0.1,<0.2'",
+    "posix_ipc": "posix_ipc (it may need a C compiler)",
+    "sysv_ipc": "sysv_ipc (it may need a C compiler)",
+}
+"""The packages of the extra `ipc`. Errors name only one, since the others may have no wheel."""
+
 
 class IpcError(Exception):
     """Base class of all errors of this package."""
@@ -36,3 +49,21 @@ class ObjectExistsError(IpcError):
 
 class CorruptObjectError(IpcError):
     """The content of the shared memory or file is not valid."""
+
+
+class MissingPackageError(IpcError, ImportError):
+    """The object needs a package that is not installed. The message says how to install it."""
+
+
+@contextmanager
+def importing_for(subject: str) -> Iterator[None]:
+    """Raise `MissingPackageError` if the block imports a missing package of the extra `ipc`."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        if error.name not in _REQUIREMENTS:
+            raise
+        raise MissingPackageError(
+            f"{subject}: the Python package {error.name} is missing; "
+            f"run: pip install {_REQUIREMENTS[error.name]}"
+        ) from None

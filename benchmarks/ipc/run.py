@@ -13,7 +13,7 @@ from PIL import Image
 
 from benchmarks.interleave import Timing
 from benchmarks.ipc import locks, messages, storage
-from benchmarks.ipc.comparison import WALL, Comparison
+from benchmarks.ipc.comparison import WALL, Comparison, is_installed
 from benchmarks.report import Section
 from ipc_suite.cli.child_processes import unique_name
 from ipc_suite.named_object import clean
@@ -30,8 +30,11 @@ def run(*, quick: bool) -> Section:
                 *messages.run(name, quick=quick),
                 *locks.run(name, directory, quick=quick),
                 *storage.run(directory, quick=quick),
-                blur(directory, quick=quick),
             ]
+            if is_installed("sysv_ipc"):
+                comparisons.append(blur(directory, quick=quick))
+            else:
+                print("blur: left out; run: pip install sysv_ipc", file=sys.stderr)
     finally:
         clean(f"{name}*")
     rows = [comparison.row for comparison in comparisons]

@@ -31,6 +31,7 @@ from ipc_suite import (
     listen,
 )
 from ipc_suite.named_object import DIRECTORY, clean
+from tests.ipc_packages import needs_sysv_ipc, transport_marks
 
 REPETITIONS = 5000
 KILLED_REPETITIONS = 100
@@ -178,7 +179,13 @@ mount -t tmpfs none {DIRECTORY} && mkdir {QUEUES} && mount -t mqueue none {QUEUE
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param(kind, marks=needs_sysv_ipc if kind == "segment" else transport_marks(kind))
+        for kind in KINDS
+    ],
+)
 def test_repeated_use_leaks_nothing(kind: str) -> None:
     if os.getuid() or shutil.which("unshare") is None:
         pytest.skip("counting the kernel's objects needs root and unshare (util-linux)")

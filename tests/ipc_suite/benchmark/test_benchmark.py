@@ -22,6 +22,7 @@ from ipc_suite.benchmark.transports import (
 )
 from ipc_suite.channels.interface import MessageChannel
 from ipc_suite.channels.transports import TRANSPORTS
+from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 from tests.network_namespaces import command
 
 
@@ -32,6 +33,8 @@ def benchmark(*options: str, directory: Path) -> subprocess.CompletedProcess[str
     )
 
 
+@needs_posix_ipc
+@needs_sysv_ipc
 @pytest.mark.slow
 def test_benchmark_prints_table(tmp_path: Path) -> None:
     process = benchmark("--msg-size=10kB", directory=tmp_path)
@@ -71,10 +74,12 @@ def test_missing_grpc_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
         max_seconds=0.01,
         show=lambda _: None,
     )
-    assert grpc.problems == ["grpcio is missing; run: pip install grpcio"]
+    assert grpc.left_out == "grpcio is missing; run: pip install grpcio"
     assert pipe.measured[10] is not None
 
 
+@needs_posix_ipc
+@needs_sysv_ipc
 @pytest.mark.slow
 def test_html_page_has_all_mechanisms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("grpc", reason="needs the bench extra")

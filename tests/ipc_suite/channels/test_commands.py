@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from ipc_suite.channels.interface import MessageClient
 from ipc_suite.cli.jobs import OLDEST_JOB_INTERVAL, JobQueue, ShellJob
+from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 from tests.ipc_suite.channels.clients import read_line
 from tests.ipc_suite.conftest import run
 from tests.network_namespaces import command
@@ -42,6 +43,7 @@ def running(*arguments: str, setting: str = "") -> Iterator[subprocess.Popen[str
     assert process.returncode in {-signal.SIGINT, -signal.SIGKILL}
 
 
+@needs_sysv_ipc
 def test_sysv_server_replies_to_clients(name: str) -> None:
     option = f"--name={name}"
     with running("sysv-server", option) as server:
@@ -56,6 +58,7 @@ def test_sysv_server_replies_to_clients(name: str) -> None:
     assert "start one: ipc_suite sysv-server" in without_server.stderr
 
 
+@needs_posix_ipc
 def test_dispatcher_runs_jobs_by_priority(name: str, tmp_path: Path) -> None:
     option = f"--name={name}"
     start_file = tmp_path / "start"
@@ -74,6 +77,7 @@ def test_dispatcher_runs_jobs_by_priority(name: str, tmp_path: Path) -> None:
     assert run("submit", option, "--cmd=true").returncode == 3
 
 
+@needs_posix_ipc
 def test_killed_job_runs_again(name: str) -> None:
     option = f"--name={name}"
     with running("dispatcher", option) as dispatcher:
@@ -82,6 +86,7 @@ def test_killed_job_runs_again(name: str) -> None:
         assert [read_line(dispatcher) for _ in range(3)] == ["[0] kill -9 $$"] * 3
 
 
+@needs_posix_ipc
 def test_command_with_invalid_utf8_is_printed(name: str) -> None:
     option = f"--name={name}"
     with running("dispatcher", option) as dispatcher:
@@ -90,6 +95,7 @@ def test_command_with_invalid_utf8_is_printed(name: str) -> None:
         assert read_line(dispatcher) == r"[0] exit 3 # caf\udce9"
 
 
+@needs_posix_ipc
 @pytest.mark.slow
 def test_submit_times_out_on_full_queue(name: str) -> None:
     option = f"--name={name}"

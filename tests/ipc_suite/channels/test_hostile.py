@@ -17,7 +17,8 @@ import pytest
 from ipc_suite.channels.interface import MessageServer
 from ipc_suite.channels.transports import connect, listen
 from ipc_suite.errors import ClosedError, IpcTimeout
-from ipc_suite.named_object import DIRECTORY, NamedObject, ReadOnlyNamedObject
+from ipc_suite.named_object import DIRECTORY, HEADER_SIZE, NamedObject, ReadOnlyNamedObject
+from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 
 
 def send_raw(transport: str, name: str, data: bytes) -> None:
@@ -63,6 +64,46 @@ def test_reply_to_forged_mailbox_is_rejected(
     assert victim.read_text() == "do not overwrite"
 
 
+def check_reply_is_rejected(kind: str, name: str, address: str) -> None:
+    """Send a message from a channel whose mailbox has a forged address, and try to reply."""
+    with listen(kind, name) as server, connect(kind, name) as channel:
+        (path,) = DIRECTORY.glob(f"ipc_suite.*.{kind}-client.{name}.*")
+        with path.open("r+b") as file:
+            file.seek(HEADER_SIZE)
+            file.write(address.encode().ljust(256, b"\0"))
+        channel.send(b"hi", timeout=5)
+        client, _ = server.receive(timeout=5)
+        with pytest.raises(ClosedError):
+            client.send(b"hi", timeout=5)
+
+
+@needs_sysv_ipc
+@pytest.mark.parametrize("message_type", [0, -1, 1 << 31])
+def test_reply_to_forged_message_type_is_rejected(name: str, message_type: int) -> None:
+    check_reply_is_rejected("sysv-queue", name, f"1:{message_type}")
+
+
+@needs_posix_ipc
+def test_reply_to_small_queue_is_rejected(name: str) -> None:
+    import posix_ipc
+
+    queue = posix_ipc.MessageQueue(None, posix_ipc.O_CREX, max_message_size=1)
+    try:
+        check_reply_is_rejected("posix-queue", name, queue.name)
+    finally:
+        queue.close()
+        queue.unlink()
+
+
+@needs_posix_ipc
+def test_send_on_closed_posix_queue_is_rejected(name: str) -> None:
+    with listen("posix-queue", name):
+        channel = connect("posix-queue", name)
+        channel.close()
+        with pytest.raises(ClosedError):
+            channel.send(b"hi", timeout=5)
+
+
 def receive_messages(server: MessageServer, count: int) -> list[bytes]:
     return [server.receive(timeout=5)[1] for _ in range(count)]
 
@@ -93,6 +134,7 @@ def test_incomplete_messages_are_dropped(name: str, monkeypatch: pytest.MonkeyPa
         assert receive_messages(server, 1) == [message]
 
 
+@needs_posix_ipc
 def test_posix_queue_mode_ignores_umask(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     old_umask = os.umask(0o077)
     try:

@@ -13,6 +13,7 @@ import pytest
 from PIL import Image, ImageFilter
 
 from ipc_suite.named_object import DIRECTORY
+from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import run
 from tests.network_namespaces import command
 
@@ -58,6 +59,7 @@ def test_interrupted_spsc_leaves_no_objects(signal_number: signal.Signals) -> No
     assert not list(DIRECTORY.glob(pattern))
 
 
+@needs_sysv_ipc
 @pytest.mark.parametrize(("mode", "workers"), [("RGB", 3), ("L", 1), ("P", 2)])
 def test_parallel_blur_matches_pillow(tmp_path: Path, mode: str, workers: int) -> None:
     source, target = tmp_path / "in.png", tmp_path / "out.png"

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from ipc_suite import hash_table
 from ipc_suite.errors import (
+    ClosedError,
     DataTooLargeError,
     IpcError,
     ObjectExistsError,
@@ -23,6 +24,7 @@ from ipc_suite.hash_table import HashTable
 from ipc_suite.kernel_objects import is_unused_key
 from ipc_suite.segment import SystemVSegment
 from tests.breakpoints import fork, killed_at_each_step, was_killed
+from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import EACH_STEP
 
 KEYS = st.binary(max_size=2)
@@ -99,6 +101,7 @@ print(HashTable(NAME)["today"], bytes(SystemVSegment(NAME).memory[:4]))
 """
 
 
+@needs_sysv_ipc
 def test_unclosed_table_keeps_its_data(name: str) -> None:
     """Open the objects 2,000 times without closing them, which must not use up descriptors."""
     argv = [sys.executable, "-c", REOPEN_WITHOUT_CLOSING.replace("NAME", repr(name))]
@@ -192,6 +195,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@needs_sysv_ipc
 def test_segment_is_removed_with_last_user() -> None:
     name = f"test-{os.urandom(4).hex()}"
     with SystemVSegment(name, 10) as first, SystemVSegment(name) as second:
@@ -207,6 +211,7 @@ def test_segment_is_removed_with_last_user() -> None:
         SystemVSegment(name, 1 << 60)
 
 
+@needs_sysv_ipc
 def test_closed_segment_stays_attached_for_views() -> None:
     with SystemVSegment(f"test-{os.urandom(4).hex()}", 10) as segment:
         view = segment.memory[:5]
@@ -218,6 +223,7 @@ def test_closed_segment_stays_attached_for_views() -> None:
     assert mapping not in Path("/proc/self/maps").read_text()
 
 
+@needs_sysv_ipc
 def test_segment_of_killed_process_is_replaced() -> None:
     name = f"test-{os.urandom(4).hex()}"
     argv = [sys.executable, "-c", CREATE_SEGMENT_AND_DIE, name]
@@ -226,3 +232,23 @@ def test_segment_of_killed_process_is_replaced() -> None:
     with SystemVSegment(name, 10) as segment:
         assert bytes(segment.memory) == bytes(10)
         assert is_unused_key("sysv-memory", key)
+
+
+@needs_sysv_ipc
+def test_untouched_segment_takes_no_memory(name: str) -> None:
+    with SystemVSegment(name, 1 << 20) as segment:
+        titles, *rows = map(str.split, Path("/proc/sysvipc/shm").read_text().splitlines())
+        (row,) = (row for row in rows if row[0] == str(segment.key))
+        assert row[titles.index("rss")] == "0"
+
+
+@needs_sysv_ipc
+def test_removed_segment_is_reported(name: str) -> None:
+    import sysv_ipc
+
+    with SystemVSegment(name, 10) as segment:
+        memory = sysv_ipc.SharedMemory(segment.key)
+        memory.detach()
+        memory.remove()
+        with pytest.raises(ClosedError, match="set RemoveIPC=no"):
+            SystemVSegment(name)
