@@ -1,4 +1,4 @@
-"""Times, counts and sizes as command-line arguments, such as 500ms, 10k or 64KiB."""
+"""Times, counts, sizes and paths as command-line arguments, such as 500ms, 10k or 64KiB."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
 _TIMES: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600}
 _COUNTS: Final = {"": 1, "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9}
@@ -57,6 +58,15 @@ def count_up_to(limit: int) -> Callable[[str], int]:
 def size(text: str) -> int:
     """Return a number of bytes above 0: `500`, `64KiB` or `1MB`."""
     return _parse_integer(text, _SIZES, "a number of bytes above 0; write 500, 64KiB or 1MB")
+
+
+def path(text: str) -> Path:
+    """Return a path. Reject "", as in `--dir="$UNSET"`, which `Path` reads as "."."""
+    from pathlib import Path  # slow to load
+
+    if not text:
+        raise ArgumentTypeError("the path is empty")
+    return Path(text)
 
 
 def _parse_integer(text: str, units: dict[str, int], expected: str) -> int:
