@@ -15,6 +15,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kvstore.errors import InvalidRequestError
 from kvstore.storage.vfs import OsVfs
 
 if TYPE_CHECKING:
@@ -57,6 +58,11 @@ def save(path: Path, pieces: Iterable[bytes], progress: Callable[[int], None]) -
         if not is_etcd:  # etcd's file has its own checksum
             size += file.write(digest.digest())
     return size
+
+
+def is_snapshot(head: bytes) -> bool:
+    """Return whether these bytes begin a snapshot, in any version of the format or from etcd."""
+    return head.startswith(_NAME) or _is_etcd_snapshot(head)
 
 
 def _is_etcd_snapshot(head: bytes) -> bool:
@@ -117,6 +123,20 @@ def _descriptor(path: Path) -> int | None:
 def is_stdout(path: Path) -> bool:
     """Return whether a file is standard output, in which case nothing else may be printed."""
     return _descriptor(path) == 1
+
+
+def check_replaceable(path: Path, kind: str, is_kind: Callable[[bytes], bool]) -> None:
+    """Raise `InvalidRequestError` if `replace_file` would destroy a file of another kind.
+
+    `is_kind` gets the beginning of the file. Also raises `OSError`.
+    """
+    if _descriptor(path) is None and path.is_file():
+        with path.open("rb") as file:
+            head = file.read(_PIECE_SIZE)
+        if head and not is_kind(head):
+            raise InvalidRequestError(
+                f"{path}: exists, and is not {kind}; delete it, or choose another file"
+            )
 
 
 @contextmanager
