@@ -6,10 +6,29 @@ import contextlib
 import os
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+
+_HEAD_SIZE: Final = 64 << 10
+"""Number of bytes to search for a mark. Users may have put a licence before it."""
+
+
+def check_replaceable(path: Path, mark: str) -> None:
+    """Raise ValueError if `path` is a file without `mark`, a text in all of the command's output.
+
+    An empty file can be replaced. Also raises OSError.
+    """
+    if path.is_file():
+        with path.open("rb") as file:
+            head = file.read(_HEAD_SIZE)
+        if head and mark.encode() not in head:
+            raise ValueError(
+                f"{path}: exists, and this command did not write it; delete it, or write to "
+                "another file"
+            )
 
 
 def atomic_write(path: Path, content: bytes) -> None:

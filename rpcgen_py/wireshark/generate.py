@@ -19,7 +19,7 @@ from rpcgen_py.runtime.interpreter.types import list_node, resolve
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_TITLE: Final = "-- A Wireshark dissector for ONC RPC, written by rpcgen-py wireshark.\n\n"
+TITLE: Final = "-- A Wireshark dissector for ONC RPC, written by rpcgen-py wireshark.\n\n"
 
 _MAX_FIELDS: Final = 50_000
 """Maximum number of fields of a dissector.
@@ -60,7 +60,7 @@ def generate(unit: ir.Unit, name: str) -> str:
     lines = (f"local {key} = {_literal(value, '', len(key) + 9)}\n" for key, value in parts.items())
     directory = files("rpcgen_py.wireshark")
     code = (directory.joinpath(part).read_text("utf-8") for part in ("values.lua", "messages.lua"))
-    return "".join([_TITLE, *lines, "\n", *code])
+    return "".join([TITLE, *lines, "\n", *code])
 
 
 def unrecognized_version_warnings(unit: ir.Unit, name: str) -> Iterator[str]:
