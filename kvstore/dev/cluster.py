@@ -85,6 +85,7 @@ def start(
     with directory.locked(), ExitStack() as stack:
         sockets: dict[int, list[socket]] = {}  # by port
         if not directory.exists():
+            directory.check_unused()
             count, port = options.nodes or 3, options.port
             sockets = stack.enter_context(
                 listen(range(port, port + count))
@@ -367,8 +368,13 @@ def _stop_node(node: LocalNode) -> bool:
 
 
 def wipe(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
-    """Stop all nodes and delete their files. Raises `ClusterError`."""
+    """Stop all nodes and delete their files. Raises `ClusterError`, also for a restored cluster."""
     nodes = directory.nodes()
+    if any(node.is_restored for node in nodes):
+        raise ClusterError(
+            f"{directory.path}: has restored data, and wipe deletes only what kvctl cluster start "
+            "created; run kvctl cluster stop, and delete the directory yourself"
+        )
     with directory.locked():
         _stop(nodes, report)
         directory.remove()

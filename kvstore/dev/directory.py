@@ -6,6 +6,8 @@ DIR/node-1/data/                  the node's data
 DIR/node-1/kvd.log                the node's output
 DIR/node-1/kvd.pid                the pid of the node's process, which keeps this file locked
 
+In a cluster that `kvctl snapshot restore` or `repair` wrote, DIR/node-1 itself has the node's data.
+
 If the cluster uses TLS, there are also certificates, created with `openssl`:
 
 DIR/tls/ca.crt                    a new CA. Its key is deleted, so it signs nothing else
@@ -16,8 +18,8 @@ DIR/tls/client.crt, client.key    for kvctl and other clients
 from __future__ import annotations
 
 import fcntl
-import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -25,10 +27,12 @@ import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from kvstore.config import REMOVED_MARKER, state_directory
-from kvstore.storage.errors import directory_error_message
+from kvstore.dev.cluster_file import CLUSTER_FILE, read_ports, write_ports
+from kvstore.storage.directory import IDENTITY, DirectoryLock
+from kvstore.storage.errors import DirectoryLockedError, directory_error_message
 from rpcgen_py.runtime.tls import TlsOptions
 
 if TYPE_CHECKING:
@@ -36,6 +40,10 @@ if TYPE_CHECKING:
     from socket import socket
 
 TLS_DIRECTORY: Final = "tls"
+_TLS_FILES: Final = ("ca.crt", "node.crt", "node.key", "client.crt", "client.key")
+
+_RESERVED_NAME: Final = re.compile(rf"node-\d+|{TLS_DIRECTORY}|{IDENTITY}")
+"""Matches the names that a cluster uses, and the file that marks a node's data directory."""
 
 
 class ClusterError(Exception):
@@ -43,7 +51,7 @@ class ClusterError(Exception):
 
 
 class ClusterMismatchError(ClusterError):
-    """The error for a directory that already contains a cluster with other options."""
+    """The error for a directory that contains a cluster with other options, or other data."""
 
 
 def default_directory() -> Path | None:
@@ -59,7 +67,7 @@ class ClusterDirectory:
         """Store the path without accessing the file system."""
         self.path = path.absolute()
         self.certificates = self.path / TLS_DIRECTORY
-        self._cluster_file = self.path / "cluster.json"
+        self._cluster_file = self.path / CLUSTER_FILE
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -85,8 +93,7 @@ class ClusterDirectory:
     def nodes(self) -> list[LocalNode]:
         """Return the nodes of the cluster. Raises `ClusterError` if there is none."""
         try:
-            cluster = json.loads(self._cluster_file.read_text(encoding="utf-8"))
-            return [self._node(node["id"], node["port"]) for node in cluster["nodes"]]
+            return [self._node(node_id, port) for node_id, port in read_ports(self.path).items()]
         except FileNotFoundError:
             raise ClusterError(
                 f"{self.path}: no cluster there; create one with kvctl cluster start"
@@ -98,33 +105,60 @@ class ClusterDirectory:
                 '{"nodes": [{"id": 1, "port": 9001}, ...]}'
             ) from None
 
+    def check_unused(self) -> None:
+        """Raise `ClusterMismatchError` if a new cluster would take over or hide existing data."""
+        for name in sorted(path.name for path in self.path.iterdir()):
+            if _RESERVED_NAME.fullmatch(name):
+                raise ClusterMismatchError(
+                    f"{self.path}: contains {name}, which is not part of a local cluster; choose "
+                    "another --dir, or start existing nodes with kvd --data-dir"
+                )
+
     def create(self, ports: Sequence[int]) -> list[LocalNode]:
         """Create a cluster with a node for each port, and return the nodes."""
         nodes = [self._node(node_id, port) for node_id, port in enumerate(ports, 1)]
+        write_ports(self.path, {node.id: node.port for node in nodes})
         for node in nodes:
-            node.directory.mkdir(exist_ok=True)
-        cluster: dict[str, Any] = {"nodes": [{"id": node.id, "port": node.port} for node in nodes]}
-        draft = self._cluster_file.with_suffix(".new")
-        draft.write_text(json.dumps(cluster, indent=2) + "\n", encoding="utf-8")
-        draft.replace(self._cluster_file)
+            node.directory.mkdir()
         return nodes
 
     def remove(self) -> None:
         """Delete everything that the cluster created, and then the directory if it is empty."""
-        for node in self.nodes():
-            shutil.rmtree(node.directory, ignore_errors=True)
-            if node.directory.exists():
-                raise ClusterError(f"{node.directory}: cannot be deleted; check its permissions")
-        shutil.rmtree(self.certificates, ignore_errors=True)
-        self._cluster_file.unlink()
-        (self.path / "lock").unlink(missing_ok=True)
-        with suppress(OSError):  # there are other files in it
-            self.path.rmdir()
+        nodes = self.nodes()
+        try:
+            _remove_data([node.data for node in nodes if node.data.exists()])
+            for node in nodes:
+                _remove_files(node.directory, (node.log.name, node.pid_file.name))
+            _remove_files(self.certificates, _TLS_FILES)
+            is_own_lock = not (self.path / "lock").stat().st_size
+            _remove_files(self.path, (CLUSTER_FILE, "lock") if is_own_lock else (CLUSTER_FILE,))
+        except DirectoryLockedError as error:
+            raise ClusterError(str(error)) from None
+        except OSError as error:
+            raise ClusterError(
+                f"{error.filename or self.path}: cannot be deleted; check its permissions"
+            ) from None
 
     def _node(self, node_id: int, port: int) -> LocalNode:
         if not (isinstance(node_id, int) and isinstance(port, int)):
             raise TypeError(node_id, port)
         return LocalNode(node_id, port, self.path / f"node-{node_id}")
+
+
+def _remove_data(directories: Sequence[Path]) -> None:
+    """Delete data directories, or none if a node that was started by hand uses one of them."""
+    for directory in directories:
+        DirectoryLock(directory).close()
+    for directory in directories:
+        shutil.rmtree(directory)
+
+
+def _remove_files(directory: Path, names: Sequence[str]) -> None:
+    """Delete some files of a directory, and then the directory if it is empty."""
+    for name in names:
+        (directory / name).unlink(missing_ok=True)
+    with suppress(OSError):  # there are other files in it
+        directory.rmdir()
 
 
 class LocalNode(NamedTuple):
@@ -142,7 +176,12 @@ class LocalNode(NamedTuple):
     @property
     def data(self) -> Path:
         """The data directory."""
-        return self.directory / "data"
+        return self.directory if self.is_restored else self.directory / "data"
+
+    @property
+    def is_restored(self) -> bool:
+        """True if the node's directory is itself a data directory, as after a restore."""
+        return (self.directory / IDENTITY).exists() and not (self.directory / "data").exists()
 
     @property
     def log(self) -> Path:

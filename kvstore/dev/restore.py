@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from kvstore._generated import raft, snapshot
+from kvstore.dev.cluster_file import CLUSTER_FILE, write_ports
 from kvstore.dev.saved_snapshot import load
 from kvstore.mvcc.log_commands import UnknownCommandError, replace_policy
 from kvstore.mvcc.snapshot_reader import MalformedSnapshotError
@@ -85,7 +86,8 @@ class RestoreError(Exception):
 class RestoredCluster(NamedTuple):
     """The new cluster, with the data directory of each member, and its access policy if it has one.
 
-    `members` maps ids to addresses, in the order of the directories.
+    `members` maps ids to addresses, in the order of the directories. `is_local` is true if
+    `kvctl cluster start` can start them.
     """
 
     cluster_id: int
@@ -94,6 +96,7 @@ class RestoredCluster(NamedTuple):
     members: Mapping[int, str]
     directories: tuple[Path, ...]
     policy: str | None
+    is_local: bool
 
 
 def restore(
@@ -108,7 +111,8 @@ def restore(
 
     If its id is 0, a member keeps the id that its address has in the snapshot, or gets a new one.
     The directories must not exist yet. All are fully written before any is renamed into place.
-    `report` is called with progress messages.
+    If all members are on this host, `directory` also becomes that of a local cluster. `report` is
+    called with progress messages.
 
     The cluster continues `bump` revisions above the snapshot, by default above any revision that a
     client could have seen. With 0, old revisions can still be read, but the cluster reuses
@@ -121,9 +125,8 @@ def restore(
     state_machine = StateMachine.restore(pieces)
     addresses = _addresses_by_id(members, state_machine)
     directories = {node_id: directory / f"node-{node_id}" for node_id in addresses}
-    for node_directory in directories.values():
-        if node_directory.exists():
-            raise RestoreError(f"{node_directory}: already exists; choose another --dir")
+    local_ports = _local_ports(addresses)
+    _check_missing([*directories.values(), directory / CLUSTER_FILE])
     store = state_machine.store
     if policy is not None:
         store.apply(replace_policy(policy, store.policy_revision))
@@ -162,6 +165,8 @@ def restore(
             _write_directory(drafts[path], identity, info.directory_id, state_machine, head)
         for path, draft in drafts.items():
             draft.rename(path)
+        if local_ports:
+            write_ports(directory, local_ports)
         OsVfs().sync_directory(directory)
     except BaseException:
         for draft in drafts.values():
@@ -175,7 +180,25 @@ def restore(
         members=addresses,
         directories=tuple(directories.values()),
         policy=rules,
+        is_local=bool(local_ports),
     )
+
+
+def _check_missing(paths: Iterable[Path]) -> None:
+    for path in paths:
+        if path.exists():
+            raise RestoreError(f"{path}: already exists; choose another --dir")
+
+
+def _local_ports(addresses: Mapping[int, str]) -> dict[int, int]:
+    """Return the members' ports by id, or nothing if a local cluster cannot serve an address."""
+    ports = {}
+    for node_id, address in addresses.items():
+        host, _, port = address.rpartition(":")
+        if host not in {"localhost", "127.0.0.1"}:
+            return {}
+        ports[node_id] = int(port)
+    return ports
 
 
 def _addresses_by_id(members: Mapping[str, int], state_machine: StateMachine) -> dict[int, str]:

@@ -43,7 +43,7 @@ def test_first_cluster(hosts: ServiceHosts) -> None:
 def test_backup_and_restore(hosts: ServiceHosts) -> None:
     text = page("backup")
     save_section, rest = text.split("## Restore some keys")
-    restore_keys, restore_cluster = rest.split("## Restore the whole cluster")
+    restore_keys, _ = rest.split("## Restore the whole cluster")
     terminal = hosts.terminals["host1"]
     output_of(terminal, "kvctl put config/colour blue; kvctl put config/size 1")
     hosts.follow(save_section)
@@ -52,7 +52,7 @@ def test_backup_and_restore(hosts: ServiceHosts) -> None:
     hosts.follow(restore_keys)
     assert output_of(terminal, "kvctl get --prefix config/ --print-value-only") == ["blue", "1"]
     assert output_of(terminal, "kvctl get later") == ["x"]
-    hosts.follow(restore_cluster)
+    hosts.follow(section(rest, "## Restore the whole cluster"))
     assert exit_code_of(terminal, "kvctl get later") == ExitCode.NEGATIVE_RESULT
     assert output_of(terminal, "kvctl get config/colour") == ["blue"]
 

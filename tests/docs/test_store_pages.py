@@ -183,6 +183,19 @@ def test_disaster_recovery_commands(user: dict[str, str], tmp_path: Path) -> Non
     assert all(f"$ {command} &\n" in page("disaster-recovery") for command in commands)
 
 
+@pytest.mark.slow
+def test_restore_on_own_host(user: dict[str, str]) -> None:
+    (block,) = blocks(section(page("backup"), "## Restore a cluster on your own host"))
+    script = f"""
+        trap 'kvctl cluster stop --dir restored' EXIT
+        eval "$(kvctl cluster start --port=9001)"
+        kvctl put mykey "Hello World"
+        {typed_commands(block)}"""
+    result = run("bash", "-ec", on_free_ports(script, 9001, 9002, 9003), cwd=user["HOME"], env=user)
+    assert result.returncode == 0, result.stderr
+    assert result.stdout.endswith(expected_output(block))
+
+
 CURL = """\
 import sys, time, urllib.request
 for _ in range(60):  # a person types more slowly than a node starts

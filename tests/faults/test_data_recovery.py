@@ -72,6 +72,7 @@ OTHER_COMMANDS = {
     "kvctl move-leader",
     "kvctl compact",
     "kvctl policy",
+    "kvctl cluster",
 }
 """Commands in the pages that do not save, restore, move, compare or repair data."""
 

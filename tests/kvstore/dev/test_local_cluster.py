@@ -20,6 +20,7 @@ import pytest
 from kvstore.cli.exit_codes import ExitCode, SignalInterrupt
 from kvstore.dev import cluster as local_cluster
 from kvstore.dev.directory import ClusterDirectory, ClusterError, LocalNode
+from kvstore.storage.directory import DirectoryLock
 from tests.kvstore.cluster import Kvd, kvctl, run_at_terminal, run_in_threads
 from tests.kvstore.nfs.mounted import mount
 from tests.ports import free_ports
@@ -186,11 +187,11 @@ def test_start_fails_if_port_is_taken(directory: Path, tmp_path: Path) -> None:
 
 
 def test_failed_start_leaves_no_process(directory: Path) -> None:
-    (directory / "node-1").mkdir(parents=True)
-    (directory / "node-1" / "data").write_text("in the way")
-    result = cluster(directory, "start", "-n", "1")
+    key_file = directory.with_name("key")
+    key_file.mkdir()  # in the way
+    result = cluster(directory, "start", "--nodes=1", f"--cluster-key-file={key_file}")
     assert result.returncode == ExitCode.UNAVAILABLE
-    assert b"node 1 exited: kvd: cannot use" in result.stderr
+    assert b"node 1 exited: kvd: " in result.stderr
     assert states(directory)[0]["pid"] is None
 
 
@@ -210,6 +211,63 @@ def test_wipe_keeps_other_files(tmp_path: Path) -> None:
     assert cluster(tmp_path, "start", "-n", "1").returncode == 0
     assert cluster(tmp_path, "wipe", "--yes").returncode == 0
     assert [path.name for path in tmp_path.iterdir()] == ["precious"]
+
+
+@pytest.mark.parametrize("name", ["node-1/wal/file", "node-7/file", "tls/node.key", "directory-id"])
+def test_new_cluster_does_not_take_over_files(directory: Path, name: str) -> None:
+    (directory / name).parent.mkdir(parents=True)
+    (directory / name).write_text("mine")
+    result = cluster(directory, "start", "-n", "1")
+    assert cluster(directory, "wipe", "--yes").returncode == 0
+    assert (directory / name).read_text() == "mine"
+    assert result.returncode == ExitCode.USAGE
+    assert f"{directory}: contains {name.partition('/')[0]}, ".encode() in result.stderr
+
+
+def test_wipe_keeps_files_that_were_added(directory: Path) -> None:
+    directory.mkdir()
+    ClusterDirectory(directory).create([9001])
+    (directory / "tls").mkdir()
+    files = {directory / name for name in ("lock", "node-1/backup", "tls/mine.key")}
+    for file in files:
+        file.write_text("mine")
+    assert cluster(directory, "wipe", "--yes").returncode == 0
+    assert set(filter(Path.is_file, directory.rglob("*"))) == files
+
+
+def test_wipe_keeps_data_of_node_started_by_hand(directory: Path) -> None:
+    directory.mkdir()
+    (node,) = ClusterDirectory(directory).create([9001])
+    node.data.mkdir()
+    with DirectoryLock(node.data):  # as kvd does
+        result = cluster(directory, "wipe", "--yes")
+    assert (result.returncode, node.data.exists()) == (1, True), result.stderr
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_restored_cluster_starts_and_is_not_wiped(kvd: Kvd, tmp_path: Path, count: int) -> None:
+    backup, restored = str(tmp_path / "backup"), tmp_path / "restored"
+    members = ",".join(f"{i}@127.0.0.1:{port}" for i, port in enumerate(free_ports(count), 4))
+    kvd.ctl("put", "k", "saved")
+    kvd.ctl("snapshot", "save", backup)
+    output = kvd.ctl("snapshot", "restore", backup, f"--dir={restored}", f"--members={members}")
+    try:
+        start = cluster(restored, "start")
+        servers = start.stdout.decode().strip().removeprefix("export KVCTL_SERVER=")
+        wipe = cluster(restored, "wipe", "--yes")
+        assert (wipe.returncode, b"restored" in wipe.stderr) == (1, True), wipe.stderr
+        assert kvctl("get", "k", server=servers).stdout == b"saved\n", start.stderr
+    finally:
+        cluster(restored, "stop")
+    assert f"kvctl cluster start --dir={restored}".encode() in output
+
+
+def test_restore_keeps_cluster_file(kvd: Kvd, directory: Path) -> None:
+    directory.mkdir()
+    nodes = ClusterDirectory(directory).create([9001])
+    kvd.ctl("snapshot", "save", backup := str(directory / "backup"))
+    result = kvctl("snapshot", "restore", backup, f"--dir={directory}", "--members=2@localhost:9")
+    assert (result.returncode, ClusterDirectory(directory).nodes()) == (1, nodes)
 
 
 @pytest.mark.slow

@@ -1,0 +1,32 @@
+"""The file that lists the nodes of a local cluster and their ports.
+
+`kvctl snapshot restore` writes it, too. So this module works on all systems, unlike `directory`.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+CLUSTER_FILE: Final = "cluster.json"
+
+
+def write_ports(directory: Path, ports: Mapping[int, int]) -> None:
+    """Write the port of each node, by id. Raises `OSError`."""
+    cluster = {"nodes": [{"id": node_id, "port": port} for node_id, port in ports.items()]}
+    draft = directory / f".{CLUSTER_FILE}.new"
+    draft.write_text(json.dumps(cluster, indent=2) + "\n", encoding="utf-8")
+    draft.replace(directory / CLUSTER_FILE)
+
+
+def read_ports(directory: Path) -> dict[int, int]:
+    """Return the port of each node, by id.
+
+    Raises `OSError`, and `ValueError`, `KeyError` or `TypeError` if the file is damaged.
+    """
+    cluster = json.loads((directory / CLUSTER_FILE).read_text(encoding="utf-8"))
+    return {node["id"]: node["port"] for node in cluster["nodes"]}
