@@ -2,7 +2,7 @@
 
 A running node never reads its files, so it does not need them. But it could not restart without
 them, and other members rely on the entries and votes that it has acknowledged. So the node checks
-its files regularly. If files were deleted or replaced:
+its files regularly, and before it stops. If files were deleted or replaced:
 
     suspend the log ─► write a snapshot ─► write the log after it, with term and vote ─► resume
 
@@ -84,6 +84,9 @@ class DeletedFileDetector:
         self._checked_at = 0
         self._is_busy = False
         """True during a check, and until the missing files are rewritten."""
+        self._is_stopping = False
+        self.is_finished = False
+        """True if a check after `finish` found all files, or could not look for them."""
         self._missing_files: set[Path] = set()
         """The files missing in the last check. One that is missing again was deleted."""
         self._first_index = 0
@@ -97,9 +100,20 @@ class DeletedFileDetector:
         """Start or continue a check. `now` is in nanoseconds of the boot clock."""
         if self._queue.is_ready_for_rewrite:
             self._rewrite_log()
-        elif not self._is_busy and now - self._checked_at >= CHECK_INTERVAL_NS:
+        elif not self._is_busy and (
+            self._is_stopping or now - self._checked_at >= CHECK_INTERVAL_NS
+        ):
             self._checked_at, self._is_busy = now, True
-            self._worker.run(partial(self._check_files, self._snapshots.newest), self._on_checked)
+            newest = self._snapshots.newest
+            self._worker.run(
+                partial(self._check_files, newest),
+                partial(self._on_last_checked, newest) if self._is_stopping else self._on_checked,
+            )
+
+    def finish(self, now: int) -> None:
+        """Check now and at each tick, because the node is about to stop. See `is_finished`."""
+        self._is_stopping = True
+        self.tick(now)
 
     # ------------------------------------------------------------------ detection
 
@@ -142,6 +156,13 @@ class DeletedFileDetector:
     def _report(self, names: str) -> None:
         self._snapshots.is_damaged = True
         log.error("%s: files were deleted or replaced: %s", self._directory, names)
+
+    def _on_last_checked(
+        self, newest: SnapshotFile | None, missing_files: set[Path] | None, error: Exception | None
+    ) -> None:
+        # A snapshot that was completed during the check needs another one.
+        self.is_finished = not missing_files and newest is self._snapshots.newest
+        self._on_checked(missing_files, error)
 
     def _on_checked(self, missing_files: set[Path] | None, error: Exception | None) -> None:
         self._is_busy = False

@@ -57,6 +57,9 @@ _SIZE = Struct(">Q")
 # that later versions may add.
 _MAX_METADATA = 64 << 10
 MAX_HEADER: Final = _HEADER.size + _MAX_METADATA + _CRC.size
+_MADE = "made.tmp"
+_RECEIVED = "received.tmp"
+"""The names of unfinished snapshots."""
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.snapshot", re.ASCII)
 
 
@@ -80,7 +83,7 @@ class SnapshotStore:
         # An earlier process may have died between creating the directory and syncing its parent.
         vfs.sync_directory(directory.parent)
         for name in vfs.names(directory):
-            if name.endswith(".tmp"):
+            if name in {_MADE, _RECEIVED}:
                 vfs.remove(directory / name)
         # An earlier process may have died before it synced a new snapshot's name.
         vfs.sync_directory(directory)
@@ -237,7 +240,7 @@ class SnapshotWriter:
         self.point = point
         self._path = directory / snapshot_name(point)
         self._content_size = 0
-        self._file = AtomicFile(vfs, directory / "made.tmp")
+        self._file = AtomicFile(vfs, directory / _MADE)
         try:
             header, self._crc = pack_header(cluster_id, point)
             self._file.write(header)
@@ -295,7 +298,7 @@ class ReceivedSnapshotFile:
         self._on_piece = on_piece
         self._cluster_id = cluster_id
         self._path = directory / snapshot_name(point)
-        self._file = AtomicFile(vfs, directory / "received.tmp")
+        self._file = AtomicFile(vfs, directory / _RECEIVED)
         self._unchecked = _UncheckedBytes()
         self._blocks: Iterator[bytes] | None = None
         self._is_whole = False

@@ -15,6 +15,7 @@ from kvstore.node.node import Node
 from kvstore.replica.corruption import NO_CONTENT
 from kvstore.storage.directory import DirectoryLock, next_incarnation, read_identity
 from kvstore.storage.vfs import OsVfs
+from tests.kvstore.cluster import Kvd
 from tests.kvstore.node.test_node import serving, soon, wait_until
 from tests.kvstore.replica.group import put
 
@@ -123,6 +124,36 @@ async def test_stopping_node_replaces_deleted_files(
         await wait_until(lambda: "rewriting the data" in caplog.text)
     async with serving(tmp_path, **SETTINGS) as node:
         assert node.state_machine.keys == KEY_COUNT
+
+
+@pytest.mark.parametrize("delete", [delete_newest_segment, delete_snapshots, delete_directory])
+async def test_stop_finds_deleted_files(
+    tmp_path: Path, delete: Callable[[Path], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deleted_files, "CHECK_INTERVAL_NS", 1 << 62)  # no regular check
+    directory = tmp_path / "node"
+    async with serving(directory, **SETTINGS) as node:
+        await fill(node)
+        await wait_until(lambda: list(directory.glob("snapshots/*.snapshot")))
+        delete(directory)
+    async with serving(directory, **SETTINGS) as node:
+        assert node.state_machine.keys == KEY_COUNT
+
+
+def test_kvd_saves_deleted_data_at_sigterm(tmp_path: Path) -> None:
+    with Kvd(tmp_path / "node") as node:
+        node.ctl("put", "k", "precious")
+        delete_directory(node.directory)
+        assert "all data is on the disk again" in node.stop()
+        node.start()
+        assert node.ctl("get", "k") == b"precious\n"
+
+
+async def test_foreign_temporary_file_is_kept(tmp_path: Path) -> None:
+    (tmp_path / "snapshots").mkdir()
+    (file := tmp_path / "snapshots" / "mine.tmp").write_text("mine")
+    async with serving(tmp_path):
+        assert file.exists()
 
 
 async def test_deleted_lock_does_not_delay_changes(
