@@ -45,6 +45,8 @@ log = logging.getLogger(__name__)
 
 DISK_FULL_RETRY_NS: Final = 10_000_000_000
 """Pause after a snapshot has failed because the disk was full."""
+_DELETED_RETRY_NS: Final = 1_000_000_000
+"""Pause after an unfinished snapshot was deleted. It is short, as the node may be stopping."""
 _MAX_DROPPED: Final = 10_000
 """Maximum number of entries to evict from memory at a time."""
 _SILENCE_TIMEOUTS: Final = 60
@@ -176,7 +178,8 @@ class Snapshotter(Generic[StateMachineType]):
             self._replace(file, state_size, log_size)
         elif isinstance(error, DiskFullError | FileNotFoundError):  # the file may have been deleted
             log.warning("%s", error)
-            self._not_before = self._now + DISK_FULL_RETRY_NS
+            is_full = isinstance(error, DiskFullError)
+            self._not_before = self._now + (DISK_FULL_RETRY_NS if is_full else _DELETED_RETRY_NS)
         else:
             self._replica().fail(f"could not write a snapshot: {error}")
 
