@@ -1,8 +1,8 @@
 """The cluster key: the secret with which nodes and operators prove that they may connect.
 
-It is a file of at least 64 hexadecimal digits that only its owner may read. All nodes of a user on
-one host share the file, which the first to start creates. Copy it to other hosts and pass its path
-with `--cluster-key-file`.
+It is a file of at least 64 hexadecimal digits that only its owner may read, or a secret that Docker
+or Kubernetes has mounted. All nodes of a user on one host share the file, which the first to start
+creates. Copy it to other hosts and pass its path with `--cluster-key-file`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.config import state_directory
 from kvstore.storage.vfs import OsVfs
+from rpcgen_py.runtime.reloaded_files import is_mounted_secret
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -76,8 +77,8 @@ def read_key(path: Path) -> bytes:
     """Return the key in `path`.
 
     Raises `OSError`, and `ClusterKeyError` if the file contains no key, is accessible to other
-    users, or belongs to neither this user nor root. Root may use the key of any user. On Windows,
-    owner and permissions are not checked.
+    users, or belongs to neither this user nor root. Root may use the key of any user. Others may
+    read a key that is root's and read-only. On Windows, owner and permissions are not checked.
     """
     if path.exists() and not path.is_file():
         raise ClusterKeyError(f"{path} is not a file")
@@ -101,7 +102,7 @@ if sys.platform != "win32":
 
     def _check_owner(path: Path, status: os.stat_result) -> None:
         """Raise `ClusterKeyError` if others can read the file, or if it belongs to another user."""
-        if status.st_mode & 0o077:
+        if status.st_mode & 0o077 and not is_mounted_secret(path):
             raise ClusterKeyError(
                 f"{path} is open to other users (mode {status.st_mode & 0o777:04o}): "
                 f"chmod 600 {path}, or create a new key if somebody may have read it"

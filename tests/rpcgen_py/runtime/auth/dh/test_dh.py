@@ -290,6 +290,18 @@ def test_invalid_key_file_is_rejected(text: str, mode: int, complaint: str, tmp_
         DhKeys.read(file)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("mode", [0o440, 0o444])
+def test_mounted_secret_is_accepted(
+    mode: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    file = tmp_path / "keys"
+    file.write_text(f"{ALICE} {PUBLIC}:{SECRET}\n")
+    file.chmod(mode)
+    assert DhKeys.read(file).netname == ALICE
+    assert ("every user can read the secret key" in caplog.text) == (mode == 0o444)
+
+
 def newkey(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     """Run `rpcgen-py newkey`."""
     return run_in_process(main, "newkey", *arguments)

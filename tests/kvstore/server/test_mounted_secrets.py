@@ -1,0 +1,50 @@
+"""Cluster keys that Docker and Kubernetes mount as secrets: owned by root, and read-only."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.kvstore.cluster import run
+from tests.network_namespaces import command
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+WARNING = "can be read by every user"
+ERROR = "is open to other users"
+
+
+def secret(directory: Path, mode: int) -> Path:
+    """Return a key behind the two symbolic links with which Kubernetes mounts a secret."""
+    version = directory / "..2025_01_01"
+    version.mkdir()
+    (version / "key").write_text("ab" * 32)
+    (version / "key").chmod(mode)
+    (directory / "..data").symlink_to(version.name)
+    (directory / "key").symlink_to("..data/key")
+    return directory / "key"
+
+
+@pytest.mark.parametrize(
+    ("mode", "owner", "code", "message"),
+    [(0o440, 0, 0, ""), (0o444, 0, 0, WARNING), (0o644, 0, 1, ERROR), (0o444, 4242, 1, ERROR)],
+)
+def test_only_read_only_key_of_root_may_be_shared(
+    tmp_path: Path, mode: int, owner: int, code: int, message: str
+) -> None:
+    key = secret(tmp_path, mode)
+    os.chown(key, owner, 4242)
+    result = run(command("kvd"), "--check", f"--cluster-key-file={key}")
+    assert (result.returncode, len(result.stderr.splitlines())) == (code, bool(message)), result
+    assert message in result.stderr
+
+
+def test_default_mode_of_kubernetes_is_accepted_on_read_only_mount(tmp_path: Path) -> None:
+    if run("unshare", "--mount", "true").returncode:
+        pytest.skip("mounting a file system needs root")
+    key = secret(tmp_path, 0o644)
+    script = 'mount --bind --read-only "$1" "$1" && kvd --check --cluster-key-file="$2"'
+    result = run("unshare", "--mount", "sh", "-c", script, "sh", tmp_path, key)
+    assert (result.returncode, WARNING in result.stderr) == (0, True), result
