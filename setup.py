@@ -52,6 +52,7 @@ class SourceArchive(sdist):
             self.filelist.include(name)
         for name in (".ci", "benchmarks", "calc", "docs", "interfaces", "tests", "typings"):
             self.filelist.graft(name)
+        self.filelist.graft("examples")
         self.filelist.global_exclude("*.py[co]")
         super().make_distribution()
 

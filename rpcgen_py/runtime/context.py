@@ -78,6 +78,8 @@ class Context(Protocol):
 class Identity(Struct, frozen=True):
     """A caller: the flavor of its credential, the user that the credential names, and the peer.
 
+    `flavor` is `rpcgen_py.AUTH_NONE`, `AUTH_SYS`, `AUTH_DH` or `RPCSEC_GSS` (Kerberos).
+
     A client can put any user into an AUTH_SYS credential (RFC 5531, Appendix A). Trust `uid` only
     as far as you trust the network, or compare it with `peer.process`. `uid` and `gid` are None if
     the flavor names no user.
