@@ -16,6 +16,7 @@ from kvstore.nfs.handles import fileid_in
 from kvstore.nfs.store import VolumeStore
 from kvstore.nfs.volume import Volume
 from kvstore.nfs.write_back_cache import CachedFile, NfsError
+from kvstore.service.policy import log_denial
 from rpcgen_py.runtime.errors import AuthStat
 from rpcgen_py.runtime.xdr import linked_list
 
@@ -339,6 +340,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
         file = await self.volume.find(context, handle)
         _, may_write = self.volume.rights(context, file.path)
         if not may_write:
+            log_denial(context.identity, "change a file")
             raise NfsError(Status.NFS3ERR_ACCES)
         if isinstance(guard, nfs3.sattrguard3_TRUE) and (
             guard.obj_ctime != self._attributes(handle, file).attributes.ctime
@@ -520,6 +522,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
         if not directory.is_directory:
             raise NfsError(Status.NFS3ERR_NOTDIR)
         if not any(self.volume.rights(context, directory.path)):
+            log_denial(context.identity, "list a directory")
             raise NfsError(Status.NFS3ERR_ACCES)
         remaining_bytes = min(remaining_bytes, _MAX_LIST_BYTES) - _LIST_OVERHEAD
         entries: list[Any] = []

@@ -25,7 +25,7 @@ from kvstore.nfs.handles import Handles, fileid_in, is_handle_of
 from kvstore.nfs.renames import RenameOperations, exists_compare, is_empty_compare
 from kvstore.nfs.store import compare, put, range_between
 from kvstore.nfs.write_back_cache import CachedFile, NfsError, WriteBackCache, client_host
-from kvstore.service.policy import Operation
+from kvstore.service.policy import Operation, log_denial
 from kvstore.service.procedures import single_key_range
 
 if TYPE_CHECKING:
@@ -270,6 +270,7 @@ class Volume:
         if self._store.is_open(caller):  # fast path
             return
         if not any(any(self.rights(caller, path)) for path in paths):
+            log_denial(caller.identity, "use a file")
             raise NfsError(Status.NFS3ERR_ACCES)
 
     # ------------------------------------------------------------------ changing files

@@ -131,9 +131,9 @@ def test_rejected_callers_are_logged(realm: Realm) -> None:
             assert calc_client(port, "--auth=krb5p", *ADD)[0] == SECURITY_ERROR
         log_without_addresses = re.sub(r" tcp \S+:\d+", "", server.stop())
     assert log_without_addresses.splitlines() == [
-        "calc-server: WARNING: rejected a call from: it has no credentials",
+        "calc-server: WARNING: denied: (no credential) tried to call ADD: AUTH_TOOWEAK",
         "calc-server: WARNING: rejected: it protects its data less than required",
-        f"calc-server: WARNING: rejected a call from: '{other}' is not allowed",
+        f"calc-server: WARNING: denied: ('{other}') tried to call ADD: AUTH_REJECTEDCRED",
     ]
 
 
