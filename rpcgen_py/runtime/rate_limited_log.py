@@ -45,8 +45,10 @@ class RateLimitFilter(logging.Filter):
         self._states: dict[str, _MessageState] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if record.levelno < logging.WARNING:
+        # A record may pass two filters: its logger's and its handler's. Only the first one counts.
+        if record.levelno < logging.WARNING or hasattr(record, "is_counted"):
             return True
+        record.is_counted = True
         now = self._clock()
         # There is no lock, as a forked process or a signal handler could wait for it forever.
         # Without one, threads may miscount a little.
