@@ -36,8 +36,8 @@ MAX_NODES: Final = 9
 _STATUS_PORT_OFFSET: Final = 100
 """Offset from a node's port to the preferred port of its status page."""
 
-GRACE: Final = 10.0
-"""Seconds that a node gets to stop before it is killed."""
+GRACE: Final = 30.0
+"""Seconds that a node gets to stop before it is killed. It may have to save deleted files first."""
 
 
 class StartOptions(NamedTuple):
