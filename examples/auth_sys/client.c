@@ -8,7 +8,7 @@
 
 int main(int argc, char **argv)
 {
-    if (argc != 2 && argc != 3) {
+    if ((argc != 2 && argc != 3) || atoi(argv[1]) < 1 || atoi(argv[1]) > 65535) {
         fprintf(stderr, "usage: client PORT [TEXT]\n");
         return 2;
     }
