@@ -8,6 +8,7 @@ import sys
 import time
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import kv
@@ -131,8 +132,8 @@ def listen(ports: Iterable[int], host: str = "localhost") -> Iterator[dict[int, 
                 if error.errno != errno.EADDRINUSE:
                     raise ClusterError(str(error)) from None
                 raise ClusterError(
-                    f"port {port}: already in use; stop the program that listens there, or start a "
-                    "new cluster with another --port and --dir"
+                    f"port {port}: already in use; stop the program or the cluster that listens "
+                    "there, or start a new cluster with another --port and --dir"
                 ) from None
             bound_port = listeners[0].address.port
             sockets[bound_port] = [stack.enter_context(listener.socket) for listener in listeners]
@@ -287,7 +288,10 @@ def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], Non
         return
     port = address and parse_universal(address)[1]
     if any(node.port == port for node in nodes):
-        report('registered with rpcbind: C programs find the cluster at "localhost"')
+        if nodes[0].tls("client") is None:
+            report('registered with rpcbind: C programs find the cluster at "localhost"')
+        else:
+            report("registered with rpcbind, but C programs have no TLS, and will be rejected")
     else:
         reason = f"another server is, at port {port}" if port else f"see {nodes[0].log}"
         report(f"not registered with rpcbind: {reason}; C programs must name the port")
@@ -345,6 +349,8 @@ def stop(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
     """Stop all nodes. Raises `ClusterError`."""
     nodes = directory.nodes()
     with directory.locked():
+        if not any(node.pid() for node in nodes):
+            report(f"{directory.path}: no node is running; for another cluster, add --dir")
         _stop(nodes, report)
 
 
@@ -373,9 +379,12 @@ def wipe(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
     if any(node.is_restored for node in nodes):
         raise ClusterError(
             f"{directory.path}: has restored data, and wipe deletes only what kvctl cluster start "
-            "created; run kvctl cluster stop, and delete the directory yourself"
+            f"created; run kvctl cluster stop --dir={quote(str(directory.path))}, and delete the "
+            "directory yourself"
         )
     with directory.locked():
         _stop(nodes, report)
-        directory.remove()
+        leftovers = directory.remove()
     report(f"removed the cluster in {directory.path}")
+    for path in leftovers:
+        report(f"kept {path}, which has files that the cluster did not create")

@@ -17,9 +17,8 @@ CLUSTER_FILE: Final = "cluster.json"
 
 def write_ports(directory: Path, ports: Mapping[int, int]) -> None:
     """Write the port of each node, by id. Raises `OSError`."""
-    cluster = {"nodes": [{"id": node_id, "port": port} for node_id, port in ports.items()]}
     draft = directory / f".{CLUSTER_FILE}.new"
-    draft.write_text(json.dumps(cluster, indent=2) + "\n", encoding="utf-8")
+    draft.write_text(json.dumps(_content(ports), indent=2) + "\n", encoding="utf-8")
     draft.replace(directory / CLUSTER_FILE)
 
 
@@ -29,4 +28,11 @@ def read_ports(directory: Path) -> dict[int, int]:
     Raises `OSError`, and `ValueError`, `KeyError` or `TypeError` if the file is damaged.
     """
     cluster = json.loads((directory / CLUSTER_FILE).read_text(encoding="utf-8"))
-    return {node["id"]: node["port"] for node in cluster["nodes"]}
+    ports = {node["id"]: node["port"] for node in cluster["nodes"]}
+    if cluster != _content(ports):
+        raise ValueError("unknown fields")  # another program's file may have this name, too
+    return ports
+
+
+def _content(ports: Mapping[int, int]) -> object:
+    return {"nodes": [{"id": node_id, "port": port} for node_id, port in ports.items()]}

@@ -29,9 +29,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from kvstore.config import REMOVED_MARKER, state_directory
+from kvstore.config import CLAIMED_MARKER, JOINING_MARKER, REMOVED_MARKER, state_directory
 from kvstore.dev.cluster_file import CLUSTER_FILE, read_ports, write_ports
-from kvstore.storage.directory import IDENTITY, DirectoryLock
+from kvstore.storage.directory import FILE_NAMES, IDENTITY, DirectoryLock
 from kvstore.storage.errors import DirectoryLockedError, directory_error_message
 from rpcgen_py.runtime.tls import TlsOptions
 
@@ -41,6 +41,14 @@ if TYPE_CHECKING:
 
 TLS_DIRECTORY: Final = "tls"
 _TLS_FILES: Final = ("ca.crt", "node.crt", "node.key", "client.crt", "client.key")
+
+_DATA_DIRECTORIES: Final = ("wal", "snapshots")
+_DATA_FILES: Final = (
+    *FILE_NAMES,
+    *(f"{name}.new" for name in FILE_NAMES),
+    *(REMOVED_MARKER, JOINING_MARKER, CLAIMED_MARKER),
+)
+"""With `_DATA_DIRECTORIES`, all that a node creates in its data directory."""
 
 _RESERVED_NAME: Final = re.compile(rf"node-\d+|{TLS_DIRECTORY}|{IDENTITY}")
 """Matches the names that a cluster uses, and the file that marks a node's data directory."""
@@ -100,8 +108,9 @@ class ClusterDirectory:
             ) from None
         except (ValueError, KeyError, TypeError):
             raise ClusterError(
-                f"{self._cluster_file}: damaged; the nodes' data is intact. Write the file again, "
-                "with an entry for each directory node-ID: "
+                f"{self._cluster_file}: damaged, or not written by kvctl. If this is a local "
+                "cluster, its data is intact; write the file again, with an entry for each "
+                "directory node-ID: "
                 '{"nodes": [{"id": 1, "port": 9001}, ...]}'
             ) from None
 
@@ -110,8 +119,8 @@ class ClusterDirectory:
         for name in sorted(path.name for path in self.path.iterdir()):
             if _RESERVED_NAME.fullmatch(name):
                 raise ClusterMismatchError(
-                    f"{self.path}: contains {name}, which is not part of a local cluster; choose "
-                    "another --dir, or start existing nodes with kvd --data-dir"
+                    f"{self.path}: contains {name}, which is not part of a local cluster; move it "
+                    "away, choose another --dir, or start existing nodes with kvd --data-dir"
                 )
 
     def create(self, ports: Sequence[int]) -> list[LocalNode]:
@@ -122,14 +131,18 @@ class ClusterDirectory:
             node.directory.mkdir()
         return nodes
 
-    def remove(self) -> None:
-        """Delete everything that the cluster created, and then the directory if it is empty."""
+    def remove(self) -> list[Path]:
+        """Delete everything that the cluster created, and then the directory if it is empty.
+
+        Return the cluster's subdirectories that remain, because they have other files.
+        """
         nodes = self.nodes()
         try:
             _remove_data([node.data for node in nodes if node.data.exists()])
             for node in nodes:
                 _remove_files(node.directory, (node.log.name, node.pid_file.name))
-            _remove_files(self.certificates, _TLS_FILES)
+            if all((self.certificates / name).exists() for name in _TLS_FILES):
+                _remove_files(self.certificates, _TLS_FILES)
             is_own_lock = not (self.path / "lock").stat().st_size
             _remove_files(self.path, (CLUSTER_FILE, "lock") if is_own_lock else (CLUSTER_FILE,))
         except DirectoryLockedError as error:
@@ -138,6 +151,8 @@ class ClusterDirectory:
             raise ClusterError(
                 f"{error.filename or self.path}: cannot be deleted; check its permissions"
             ) from None
+        subdirectories = (*(node.directory for node in nodes), self.certificates)
+        return [directory for directory in subdirectories if directory.exists()]
 
     def _node(self, node_id: int, port: int) -> LocalNode:
         if not (isinstance(node_id, int) and isinstance(port, int)):
@@ -146,11 +161,14 @@ class ClusterDirectory:
 
 
 def _remove_data(directories: Sequence[Path]) -> None:
-    """Delete data directories, or none if a node that was started by hand uses one of them."""
+    """Delete the nodes' data, or nothing if a node that was started by hand uses some of it."""
     for directory in directories:
         DirectoryLock(directory).close()
     for directory in directories:
-        shutil.rmtree(directory)
+        for name in _DATA_DIRECTORIES:
+            if (directory / name).is_dir() and not (directory / name).is_symlink():
+                shutil.rmtree(directory / name)
+        _remove_files(directory, _DATA_FILES)
 
 
 def _remove_files(directory: Path, names: Sequence[str]) -> None:
@@ -181,7 +199,8 @@ class LocalNode(NamedTuple):
     @property
     def is_restored(self) -> bool:
         """True if the node's directory is itself a data directory, as after a restore."""
-        return (self.directory / IDENTITY).exists() and not (self.directory / "data").exists()
+        own_identity = self.directory / "data" / IDENTITY
+        return (self.directory / IDENTITY).exists() and not own_identity.exists()
 
     @property
     def log(self) -> Path:
@@ -208,11 +227,28 @@ class LocalNode(NamedTuple):
 
     def pid(self) -> int | None:
         """Return the id of the node's process, or None if it is not running."""
-        with suppress(FileNotFoundError), self.pid_file.open(encoding="ascii") as pid_file:
+        try:
+            pid_file = self.pid_file.open(encoding="ascii")
+        except FileNotFoundError:
+            return self._find_process()
+        with pid_file:
             try:
                 fcntl.flock(pid_file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
                 return int(pid_file.read() or 0) or None  # empty while `launch` starts the process
+        return None
+
+    def _find_process(self) -> int | None:
+        """Return the id of a process that `launch` started, although `pid_file` was deleted."""
+        deleted_file = f"{os.path.realpath(self.pid_file)} (deleted)"  # see proc_pid_fd(5)
+        option = f"\0--advertise={self.address}\0".encode()
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):  # it has ended, or belongs to another user
+                if option in (process / "cmdline").read_bytes():
+                    for descriptor in (process / "fd").iterdir():
+                        with suppress(OSError):  # it was closed meanwhile
+                            if str(descriptor.readlink()) == deleted_file:
+                                return int(process.name)
         return None
 
     def launch(self, command: Sequence[str], sockets: Sequence[socket] = ()) -> None:

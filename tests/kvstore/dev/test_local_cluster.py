@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -228,11 +229,42 @@ def test_wipe_keeps_files_that_were_added(directory: Path) -> None:
     directory.mkdir()
     ClusterDirectory(directory).create([9001])
     (directory / "tls").mkdir()
-    files = {directory / name for name in ("lock", "node-1/backup", "tls/mine.key")}
+    (directory / "node-1" / "data").mkdir()
+    names = ("lock", "node-1/backup", "node-1/data/backup", "tls/node.key")
+    files = {directory / name for name in names}
     for file in files:
         file.write_text("mine")
-    assert cluster(directory, "wipe", "--yes").returncode == 0
+    result = cluster(directory, "wipe", "--yes")
+    assert (result.returncode, f"kept {directory}/node-1, ".encode() in result.stderr) == (0, True)
     assert set(filter(Path.is_file, directory.rglob("*"))) == files
+
+
+def test_wipe_rejects_cluster_file_of_other_program(tmp_path: Path) -> None:
+    file = tmp_path / "cluster.json"
+    file.write_text('{"nodes": [{"id": 1, "port": 7000, "host": "db1"}]}')
+    assert (cluster(tmp_path, "wipe", "--yes").returncode, file.exists()) == (1, True)
+
+
+def test_wipe_follows_data_that_was_moved(directory: Path, tmp_path: Path) -> None:
+    directory.mkdir()
+    (node,) = ClusterDirectory(directory).create([9001])
+    (tmp_path / "disk" / "wal").mkdir(parents=True)
+    node.data.symlink_to(tmp_path / "disk")
+    assert cluster(directory, "wipe", "--yes").returncode == 0
+    assert list((tmp_path / "disk").iterdir()) == []
+
+
+@pytest.mark.slow
+def test_stop_saves_node_whose_files_were_deleted(directory: Path) -> None:
+    """Delete the pid file, too."""
+    start = cluster(directory, "start", "-n", "1")
+    server = start.stdout.decode().strip().removeprefix("export KVCTL_SERVER=")
+    assert kvctl("put", "k", "v", server=server).returncode == 0
+    shutil.rmtree(directory / "node-1")
+    assert b"stopping node 1" in cluster(directory, "stop").stderr
+    assert b"no node is running" in cluster(directory, "stop").stderr
+    assert cluster(directory, "start").returncode == 0
+    assert kvctl("get", "k", server=server).stdout == b"v\n"
 
 
 def test_wipe_keeps_data_of_node_started_by_hand(directory: Path) -> None:
@@ -251,6 +283,7 @@ def test_restored_cluster_starts_and_is_not_wiped(kvd: Kvd, tmp_path: Path, coun
     kvd.ctl("put", "k", "saved")
     kvd.ctl("snapshot", "save", backup)
     output = kvd.ctl("snapshot", "restore", backup, f"--dir={restored}", f"--members={members}")
+    (restored / "node-4" / "data").mkdir()  # where a new cluster would have its data
     try:
         start = cluster(restored, "start")
         servers = start.stdout.decode().strip().removeprefix("export KVCTL_SERVER=")

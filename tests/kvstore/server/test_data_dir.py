@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.config import NodeConfig
+from kvstore.config import JOINING_MARKER, NodeConfig
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.node.recovery import InitialCluster, log_directory, recover
-from kvstore.server.data_dir import JOINING, Directory, open_directory
+from kvstore.server.data_dir import Directory, open_directory
 from kvstore.storage.directory import write_last_led_term
 from kvstore.storage.errors import CorruptionError
 from kvstore.storage.segment_format import LogOwner
@@ -74,7 +74,7 @@ def test_empty_log_counts_only_for_joining_node(
         log_directory(config(tmp_path)), LogOwner(CLUSTER_ID, node_id=1), segment_size=4096
     ).close()
     assert open_and_close(tmp_path).cluster_id == 0
-    (tmp_path / JOINING).touch()
+    (tmp_path / JOINING_MARKER).touch()
     assert open_and_close(tmp_path).cluster_id == CLUSTER_ID
 
 
