@@ -81,6 +81,8 @@ def test_kvctl_examples_succeed(tmp_path: Path) -> None:
     assert len(examples) > 30
     with Kvd(tmp_path / "node") as node:
         node.ctl("put", "config/name", "value")  # so that `export` has a key to write
+        for _ in range(11):  # an example restores the value of revision 12
+            node.ctl("put", "mykey", "old value")
         environment = ENVIRONMENT | {"KVCTL_SERVER": node.server, "EDITOR": "true"}
         for example in examples:
             result = subprocess.run(
