@@ -553,6 +553,7 @@ def test_policy_applies_to_each_user(guest: Guest, shell: Shell, tmp_path: Path)
         shell.run("mkdir public; echo 1 > public/file; echo 2 > secret")
         with guest.shell(user=1000) as user:
             run_transcript(user, USER_COMMANDS)
+            user.run("cd /")  # the shell may not have ended yet when the files are unmounted
 
 
 def test_files_page_examples(shell: Shell, tmp_path: Path) -> None:
