@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from kvstore.config import JOINING_MARKER, NodeConfig
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.node.recovery import InitialCluster, log_directory, recover
+from kvstore.peers.connection import STEP_TIMEOUT
 from kvstore.server.data_dir import Directory, open_directory
 from kvstore.storage.directory import write_last_led_term
 from kvstore.storage.errors import CorruptionError
@@ -244,6 +246,9 @@ def test_copy_replaces_only_unreachable_node(tmp_path: Path) -> None:
         with copy.launched():
             assert within(60, lambda: is_serving(copy))
             assert kvctl("--timeout=60", "put", "k", "after", server=peers).returncode == 0
+            # A member may still be trying to connect to the old address. Until it has given up, it
+            # accepts the original, which then learns that it is behind, and stops without an alarm.
+            time.sleep(STEP_TIMEOUT + 2)
             cluster.network.heal()
             assert within(
                 30,
