@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -42,6 +43,8 @@ def test_only_read_only_key_of_root_may_be_shared(
 
 
 def test_default_mode_of_kubernetes_is_accepted_on_read_only_mount(tmp_path: Path) -> None:
+    if shutil.which("mount") is None:
+        pytest.skip("needs mount (util-linux)")
     if run("unshare", "--mount", "true").returncode:
         pytest.skip("mounting a file system needs root")
     key = secret(tmp_path, 0o644)
