@@ -14,7 +14,7 @@ extensions = ["myst_parser"]
 root_doc = "README"
 include_patterns = [
     "*.md",
-    "docs/*.md",
+    "docs/**.md",
     "**/README.md",
     "benchmarks/results/*.md",
 ]
@@ -32,7 +32,7 @@ html_copy_source = False
 
 # A section of docs/README.md with a table of pages, and one row of such a table.
 TABLE = re.compile(r"^## (.+)\n\n\| page \|[^\n]*\n\|[-|]+\|\n((?:\|[^\n]*\n)+)", re.MULTILINE)
-PAGE = re.compile(r"^\| \[.+?\]\(([\w.-]+)\.md", re.MULTILINE)
+PAGE = re.compile(r"^\| \[.+?\]\(([\w./-]+)\.md", re.MULTILINE)
 
 
 def _add_navigation(app: Any, name: str, source: list[str]) -> None:

@@ -170,7 +170,7 @@ struct admin_hash_reply {
 
 /* ------------------------------------------------------------------------------- policy */
 
-/* The rules for who may do what with which keys, as docs/auth-kv.md describes them. */
+/* The rules for who may do what with which keys, as docs/operations/auth-kv.md describes them. */
 struct admin_policy_ok {
     /* The revision that put the policy into force. 0: there is none, and everyone may do everything.
        */

@@ -1,4 +1,4 @@
-"""A temporary Kerberos realm, set up by docs/realm.sh, for this process and its children."""
+"""A temporary Kerberos realm, set up by docs/rpc/realm.sh, for this process and its children."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 
 from tests.ports import free_ports
 
-SCRIPT = Path(__file__).parents[1] / "docs" / "realm.sh"
+SCRIPT = Path(__file__).parents[1] / "docs/rpc/realm.sh"
 ALICE = "alice@EXAMPLE.TEST"
 
 

@@ -15,7 +15,7 @@ from benchmarks.calls.run import PYTHON, Load, server
 from benchmarks.report import Aim, Row, Section
 
 ROUNDS = 7
-REALM = Path(__file__).resolve().parents[2] / "docs" / "realm.sh"
+REALM = Path(__file__).resolve().parents[2] / "docs/rpc/realm.sh"
 AIMS = {"krb5": 0.5, "krb5i": 0.4, "krb5p": 0.35}
 """Ratios to the rate of plain calls to reach, by the kind of protection."""
 

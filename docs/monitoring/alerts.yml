@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. They need one scrape job for each cluster, whose name is then in the
-# label `job`. docs/monitoring.md shows the configuration, and explains each alert.
+# label `job`. docs/operations/monitoring.md shows the configuration, and explains each alert.
 groups:
   - name: kvd
     rules:
@@ -13,7 +13,7 @@ groups:
           description: >-
             The node is down, or its metrics cannot be reached. Read its log to find
             out why it stopped, and start it again.
-          runbook: docs/monitoring.md#kvddown
+          runbook: docs/operations/monitoring.md#kvddown
 
       - alert: KvdMemberUnreachable
         expr: kvd_member_reachable == 0 and on (job, instance) kvd_is_leader == 1
@@ -25,7 +25,7 @@ groups:
           description: >-
             The node is down, or cut off from the leader. Start it, or repair the
             network. If its host is lost, replace the member.
-          runbook: docs/monitoring.md#kvdmemberunreachable
+          runbook: docs/operations/monitoring.md#kvdmemberunreachable
 
       - alert: KvdOneFailureFromOutage
         expr: |
@@ -41,7 +41,7 @@ groups:
           description: >-
             Only a bare majority of the nodes can be reached. Start the missing nodes,
             or replace them, before you do anything else to this cluster.
-          runbook: docs/monitoring.md#kvdonefailurefromoutage
+          runbook: docs/operations/monitoring.md#kvdonefailurefromoutage
 
       - alert: KvdNoLeader
         expr: |
@@ -55,7 +55,7 @@ groups:
           description: >-
             A majority of the nodes is down, or they cannot reach each other. Start
             them, or repair the network.
-          runbook: docs/monitoring.md#kvdnoleader
+          runbook: docs/operations/monitoring.md#kvdnoleader
 
       - alert: KvdNodeWithoutLeader
         expr: kvd_has_leader == 0 and on (job) max by (job) (kvd_has_leader) == 1
@@ -67,7 +67,7 @@ groups:
           description: >-
             The node is cut off from the other nodes, or was removed from the cluster.
             Clients should use other nodes until it is back.
-          runbook: docs/monitoring.md#kvdnodewithoutleader
+          runbook: docs/operations/monitoring.md#kvdnodewithoutleader
 
       - alert: KvdLeaderChanges
         expr: min by (job) (max_over_time(kvd_term[15m]) - min_over_time(kvd_term[15m])) >= 4
@@ -78,7 +78,7 @@ groups:
           description: >-
             Each election interrupts changes for a few seconds. Look for overloaded
             hosts, slow disks and lost packets.
-          runbook: docs/monitoring.md#kvdleaderchanges
+          runbook: docs/operations/monitoring.md#kvdleaderchanges
 
       - alert: KvdFollowerBehind
         expr: kvd_member_behind_entries > 10000
@@ -90,7 +90,7 @@ groups:
           description: >-
             The node is down, or its disk or network is too slow. Until it catches up,
             there are fewer copies of new data.
-          runbook: docs/monitoring.md#kvdfollowerbehind
+          runbook: docs/operations/monitoring.md#kvdfollowerbehind
 
       - alert: KvdSlowDisk
         expr: |
@@ -104,7 +104,7 @@ groups:
             Changes wait for the disks of a majority. Find out what else uses this
             disk, or move the node's data to a faster one. If the node is the leader,
             run kvctl move-leader.
-          runbook: docs/monitoring.md#kvdslowdisk
+          runbook: docs/operations/monitoring.md#kvdslowdisk
 
       - alert: KvdSlowChanges
         expr: |
@@ -117,7 +117,7 @@ groups:
           description: >-
             Compare how long the nodes take to write their logs. Check their CPUs, and
             the network between them.
-          runbook: docs/monitoring.md#kvdslowchanges
+          runbook: docs/operations/monitoring.md#kvdslowchanges
 
       - alert: KvdSlowReads
         expr: |
@@ -130,7 +130,7 @@ groups:
           description: >-
             The node's CPU is probably busy. Look for reads of large ranges, and spread
             the clients over the nodes.
-          runbook: docs/monitoring.md#kvdslowreads
+          runbook: docs/operations/monitoring.md#kvdslowreads
 
       - alert: KvdRequestsFail
         expr: |
@@ -142,8 +142,8 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.instance }} fail"
           description: >-
-            The dashboard shows the error codes. docs/operations.md explains them.
-          runbook: docs/monitoring.md#kvdrequestsfail
+            The dashboard shows the error codes. docs/operations/operations.md explains them.
+          runbook: docs/operations/monitoring.md#kvdrequestsfail
 
       - alert: KvdDiskNearlyFull
         expr: kvd_disk_free_bytes < 5 * kvd_disk_reserve_bytes
@@ -155,7 +155,7 @@ groups:
           description: >-
             Free some space, or enlarge the disk. With less than the reserve, the
             cluster refuses new data.
-          runbook: docs/monitoring.md#kvddisknearlyfull
+          runbook: docs/operations/monitoring.md#kvddisknearlyfull
 
       - alert: KvdNoSpace
         expr: max by (job, node) (kvd_alarm{kind="1"}) == 1
@@ -167,7 +167,7 @@ groups:
             If it led, another node with enough space leads now. If most nodes have none,
             the cluster refuses new data. Delete keys, or add disk space, inodes or memory.
             The node recovers by itself.
-          runbook: docs/monitoring.md#kvdnospace
+          runbook: docs/operations/monitoring.md#kvdnospace
 
       - alert: KvdDataDiffers
         expr: max by (job, node) (kvd_alarm{kind="2"}) == 1
@@ -178,7 +178,7 @@ groups:
           description: >-
             Reads from this node may be wrong. Remove the member, and add a new one with
             an empty directory.
-          runbook: docs/monitoring.md#kvddatadiffers
+          runbook: docs/operations/monitoring.md#kvddatadiffers
 
       - alert: KvdDamagedFiles
         expr: max by (job, node) (kvd_alarm{kind="3"}) == 1
@@ -189,7 +189,7 @@ groups:
           description: >-
             The node replaces them. When its log says that this is done, check its disk, then
             restart the node.
-          runbook: docs/monitoring.md#kvddamagedfiles
+          runbook: docs/operations/monitoring.md#kvddamagedfiles
 
       - alert: KvdDirectoryCopied
         expr: max by (job, node) (kvd_alarm{kind="4"}) == 1
@@ -199,7 +199,7 @@ groups:
           summary: "Another process runs on a copy of the directory of node {{ $labels.node }} of {{ $labels.job }}"
           description: >-
             The other members refuse it. Stop it, and delete the copy.
-          runbook: docs/monitoring.md#kvddirectorycopied
+          runbook: docs/operations/monitoring.md#kvddirectorycopied
 
       - alert: KvdOtherCluster
         expr: max by (job, node) (kvd_alarm{kind="6"}) == 1
@@ -210,7 +210,7 @@ groups:
           description: >-
             Its host was probably installed again, or a node of a cluster that you gave up
             runs again. Stop the cluster that you do not need.
-          runbook: docs/monitoring.md#kvdothercluster
+          runbook: docs/operations/monitoring.md#kvdothercluster
 
       - alert: KvdChangesLost
         expr: max by (job, node) (kvd_alarm{kind="5"}) == 1
@@ -220,7 +220,7 @@ groups:
           summary: "{{ $labels.job }} has lost acknowledged changes that node {{ $labels.node }} still has"
           description: >-
             Do not remove the node or delete its directory. Bring its changes back first.
-          runbook: docs/monitoring.md#kvdchangeslost
+          runbook: docs/operations/monitoring.md#kvdchangeslost
 
       - alert: KvdDiskHangs
         expr: max by (job, node) (kvd_alarm{kind="7"}) == 1
@@ -230,7 +230,7 @@ groups:
           summary: "The disk of node {{ $labels.node }} of {{ $labels.job }} hangs or is very slow"
           description: >-
             If the node led, another one leads now. Check the disk, and what else uses it.
-          runbook: docs/monitoring.md#kvddiskhangs
+          runbook: docs/operations/monitoring.md#kvddiskhangs
 
       - alert: KvdCertificateExpires
         expr: kvd_certificate_expiration_timestamp_seconds - time() < 14 * 86400
@@ -240,7 +240,7 @@ groups:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
             Replace the files of the certificate and its key. The node needs no restart.
-          runbook: docs/monitoring.md#kvdcertificateexpires
+          runbook: docs/operations/monitoring.md#kvdcertificateexpires
 
       - alert: KvdMemory
         expr: kvd_memory_free_bytes / kvd_memory_limit_bytes < 0.2
@@ -253,7 +253,7 @@ groups:
             A node keeps all keys and values in memory. Delete keys, keep fewer old
             revisions, or add memory. With less than the reserve, the cluster refuses
             new data.
-          runbook: docs/monitoring.md#kvdmemory
+          runbook: docs/operations/monitoring.md#kvdmemory
 
       - alert: KvdRestarts
         expr: |
@@ -264,7 +264,7 @@ groups:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour"
           description: >-
             Read its log to find out why.
-          runbook: docs/monitoring.md#kvdrestarts
+          runbook: docs/operations/monitoring.md#kvdrestarts
 
       - alert: KvdWorkerRestarts
         expr: increase(kvd_worker_restarts_total[15m]) > 3
@@ -274,4 +274,4 @@ groups:
           summary: "Worker processes of {{ $labels.instance }} keep ending"
           description: >-
             When a worker ends, its calls fail. Look for errors in the node's log.
-          runbook: docs/monitoring.md#kvdworkerrestarts
+          runbook: docs/operations/monitoring.md#kvdworkerrestarts

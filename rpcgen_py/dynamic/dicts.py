@@ -1,4 +1,4 @@
-"""Conversion between instances of generated classes and `dict`s in the format of docs/json.md.
+"""Conversion between instances of generated classes and `dict`s in the format of docs/rpc/json.md.
 
 Generated modules describe their types, so this needs no `.x` file.
 """

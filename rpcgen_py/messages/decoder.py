@@ -187,7 +187,7 @@ def strip_protection(gss: rpc_gss_cred | None, data: bytes, start: int) -> tuple
 
 
 class Value(NamedTuple):
-    """Arguments or a result as JSON (docs/json.md).
+    """Arguments or a result as JSON (docs/rpc/json.md).
 
     If they cannot be decoded, `raw` has their bytes, and `note` the reason. `is_wrong` is true if
     they do not match the `.x` file.

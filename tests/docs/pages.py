@@ -22,8 +22,9 @@ TIMEOUT = 300.0
 
 
 def page(name: str) -> str:
-    """Return the text of a page of docs/."""
-    return (PROJECT / "docs" / f"{name}.md").read_text()
+    """Return the text of a page in docs/ or one of its folders."""
+    (path,) = (PROJECT / "docs").rglob(f"{name}.md")
+    return path.read_text()
 
 
 README = (PROJECT / "README.md").read_text()

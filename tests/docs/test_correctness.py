@@ -1,4 +1,4 @@
-"""docs/correctness.md, and `tests.prove` run with substitute attacks."""
+"""docs/store/correctness.md, and `tests.prove` run with substitute attacks."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ INSTALL = section(page("install"), "## On a server")
 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceHosts]:
-    """Yield hosts that run the cluster of docs/first-cluster.md."""
+    """Yield hosts that run the cluster of docs/operations/first-cluster.md."""
     with service_hosts(tmp_path_factory.mktemp("hosts")) as running_hosts:
         running_hosts.follow(INSTALL)
         running_hosts.follow(page("first-cluster").partition(ADD_A_HOST)[0])

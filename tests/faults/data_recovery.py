@@ -286,7 +286,7 @@ class Scenario:
             node.start()
 
     def replace(self, old: int) -> None:
-        """Replace a member with a new one on the same host, as described in docs/operations.md."""
+        """Replace a member with a new one on the same host, as operations.md describes."""
         nodes, new, host = self.cluster.nodes, max(self.cluster.nodes) + 1, host_of(old)
         node = nodes.pop(old)
         helper = next(iter(nodes.values())).server

@@ -98,7 +98,7 @@ def commands(text: str) -> Iterator[tuple[str, frozenset[str]]]:
 
 @pytest.mark.parametrize("name", PAGES)
 def test_documented_commands_are_covered(name: str) -> None:
-    page = (Path(__file__).parents[2] / "docs" / f"{name}.md").read_text()
+    page = (Path(__file__).parents[2] / f"docs/operations/{name}.md").read_text()
     code = re.findall(r"^ *```\w*\n(.*?)^ *```|`([^`]+)`", page, re.MULTILINE | re.DOTALL)
     documented = {command for block, span in code for command in commands(block or span)}
     covered = [command for runbook in RUNBOOKS.values() for command in commands(runbook.commands)]
@@ -107,6 +107,6 @@ def test_documented_commands_are_covered(name: str) -> None:
         assert command in OTHER_COMMANDS or any(
             command == other and options <= with_options for other, with_options in covered
         ), (
-            f"docs/{name}.md: add {command} {' '.join(options)} to a runbook in "
+            f"{name}.md: add {command} {' '.join(options)} to a runbook in "
             "data_recovery.RUNBOOKS"
         )

@@ -1,4 +1,4 @@
-"""A C program that reads kvd's shared memory, based solely on docs/hotcache-layout.md."""
+"""A C program that reads kvd's shared memory, based solely on docs/store/hotcache-layout.md."""
 
 from __future__ import annotations
 

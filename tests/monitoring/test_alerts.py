@@ -19,6 +19,7 @@ import pytest
 import yaml
 
 MONITORING = Path(__file__).parents[2] / "docs/monitoring"
+PAGE = Path(__file__).parents[2] / "docs/operations/monitoring.md"
 RULES = MONITORING / "alerts.yml"
 ALERTS = re.findall(r"- alert: (\w+)", RULES.read_text())
 
@@ -234,13 +235,13 @@ def test_alerts_fire_only_in_their_scenarios(tmp_path: Path) -> None:
 
 
 def test_alerts_link_to_runbook() -> None:
-    page = (MONITORING.parent / "monitoring.md").read_text()
+    page = PAGE.read_text()
     headings = {line.lstrip("# ").lower() for line in page.splitlines() if line.startswith("#")}
     (group,) = yaml.safe_load(RULES.read_text())["groups"]
     for rule in group["rules"]:
         assert rule["labels"]["severity"] in {"warning", "critical"}
         assert set(rule["annotations"]) == {"summary", "description", "runbook"}
         page_name, _, section = rule["annotations"]["runbook"].partition("#")
-        assert page_name == "docs/monitoring.md"
+        assert page_name == "docs/operations/monitoring.md"
         assert section == rule["alert"].lower()
         assert section in headings

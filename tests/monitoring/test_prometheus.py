@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import pytest
 
 from tests.kvstore.cluster import READY_WITHIN, Cluster, fetch, kvctl, started, within
-from tests.monitoring.test_alerts import MONITORING, RULES
+from tests.monitoring.test_alerts import MONITORING, PAGE, RULES
 from tests.ports import free_ports
 
 METRIC = re.compile(r"\b(?:kvd|process)_\w+")
@@ -98,7 +98,7 @@ def test_nodes_export_all_used_metrics(monitored: MonitoredCluster) -> None:
     used.remove("kvd_certificate_expiration_timestamp_seconds")  # it needs TLS
     # A new leader takes a moment to export its followers' metrics.
     assert within(60, lambda: {name.removesuffix("_bucket") for name in used} <= exported())
-    page = (MONITORING.parent / "monitoring.md").read_text()
+    page = PAGE.read_text()
     kvd_metrics = {name for name in exported() if name.startswith("kvd_")}
     assert {name for name in kvd_metrics if name not in page} == set(), "not documented"
 

@@ -1,4 +1,4 @@
-"""NFS with generated stubs, libnfs, and the commands of docs/nfs.md."""
+"""NFS with generated stubs, libnfs, and the commands of docs/rpc/nfs.md."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_nfs_cat_reads_file(nfs3: ModuleType, kind: str) -> None:
         assert b"NFS3ERR_NOENT" in missing.stderr
 
 
-PAGE_PATH = Path(__file__).parents[2] / "docs" / "nfs.md"
+PAGE_PATH = Path(__file__).parents[2] / "docs/rpc/nfs.md"
 
 PAGE = PAGE_PATH.read_text()
 
@@ -68,7 +68,7 @@ PAGE = PAGE_PATH.read_text()
 
 
 def run(host: PrivateHost, directory: Path, line: str) -> str:
-    """Run a command from docs/nfs.md with rpcgen-py on the PATH, and return its output."""
+    """Run a command from docs/rpc/nfs.md with rpcgen-py on the PATH, and return its output."""
     path = f"{Path(command('python')).parent}:{os.environ['PATH']}"
     script = f"cd {shlex.quote(str(directory))} && PATH={shlex.quote(path)} && {line} 2>&1"
     return host.run("sh", "-c", script).stdout

@@ -97,7 +97,7 @@ def test_python_vxi11_queries_generated_server(instrument: str) -> None:
 
 
 def test_documented_program_queries_instrument(instrument: str) -> None:
-    page = (INTERFACES.parent / "docs" / "instruments.md").read_text()
+    page = (INTERFACES.parent / "docs/rpc/instruments.md").read_text()
     program = page.split("```python\n")[1].partition("```")[0]
     assert "192.168.1.20" in program
     client = subprocess.run(

@@ -1,4 +1,4 @@
-"""The state of a node and its cluster, as JSON. docs/status-page.md describes the fields.
+"""The state of a node and its cluster, as JSON (docs/operations/status-page.md).
 
 Only the leader knows the progress of all members and the address of its own page. A follower
 requests both from it.

@@ -60,8 +60,8 @@ class AsyncServer:
     A handler is a coroutine, or a plain method that returns a result, a future or a
     `DeferredReply`. It must not block the event loop. Replies are sent in the order in which
     handlers finish. The server stops at the end of its `async with` block. Ctrl-C stops it, too,
-    and `asyncio.run` raises `KeyboardInterrupt`. This is the server from docs/services.md, written
-    for asyncio:
+    and `asyncio.run` raises `KeyboardInterrupt`. This is the server from docs/rpc/services.md,
+    written for asyncio:
 
         import asyncio
         import sys

@@ -1,6 +1,6 @@
 /* hot_get SEGMENT KEY lease|serializable [SECONDS]: reads a key from a node's shared memory.
 
-   It was written only from docs/hotcache-layout.md, to prove that the page is complete. It prints the
+   It was written only from docs/store/hotcache-layout.md, to prove that the page is complete. It prints the
    value and exits with 0. The other exit codes are 1 if there is no such key, 2 after a miss, and 3 if
    the segment is unusable. SECONDS is the maximum age of a serializable result. */
 #include <fcntl.h>

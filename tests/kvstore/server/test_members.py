@@ -175,7 +175,7 @@ def change_members(cluster: Cluster, *words: str) -> None:
 def replace(
     cluster: Cluster, old: int, new: int, *, port: int = 0, restarted: bool = False
 ) -> None:
-    """Replace a member whose host is lost, following docs/operations.md."""
+    """Replace a member whose host is lost, following docs/operations/operations.md."""
     node = cluster.nodes.pop(old)
     node.kill()
     change_members(cluster, "remove", str(old))

@@ -190,7 +190,7 @@ def fields(value: Any) -> set[str]:
 
 
 async def test_all_fields_are_documented(node: FakeNode) -> None:
-    text = (Path(__file__).parents[3] / "docs/status-page.md").read_text()
+    text = (Path(__file__).parents[3] / "docs/operations/status-page.md").read_text()
     await call_service(KvService(node), "KV_GET")
     async with serving(node) as port:
         assert await shows_keys(port, names=BOTH_KEYS)

@@ -1,4 +1,4 @@
-"""Helpers that compile `.x` files, and link tests to the table rows of docs/mapping.md."""
+"""Helpers that compile `.x` files, and link tests to the table rows of docs/rpc/mapping.md."""
 
 from __future__ import annotations
 
@@ -132,16 +132,16 @@ def load_field_type(declaration: str, definitions: str = "") -> ir.Type:
     return struct.fields[0].type
 
 
-PAGE = Path(__file__).parents[3] / "docs" / "mapping.md"
+PAGE = Path(__file__).parents[3] / "docs/rpc/mapping.md"
 
 FIRST_COLUMN_HEADERS = {"in the `.x`", "in the header", "name"}
-"""The header of the first column of each table in docs/mapping.md."""
+"""The header of the first column of each table in docs/rpc/mapping.md."""
 
 Test = TypeVar("Test", bound="Callable[..., None]")
 
 
 def documented_rows() -> list[str]:
-    """Return the first cell of each row of docs/mapping.md, or the second if the first is empty."""
+    """Return the first cell of each row of the page, or the second if the first is empty."""
     rows = []
     for line in PAGE.read_text().splitlines():
         cells = [cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]]
@@ -151,7 +151,7 @@ def documented_rows() -> list[str]:
 
 
 def covers_mapping_rows(*names: str) -> Callable[[Test], Test]:
-    """Mark a test as the one that covers these rows of docs/mapping.md."""
+    """Mark a test as the one that covers these rows of docs/rpc/mapping.md."""
 
     def mark(test: Test) -> Test:
         test.rows = names  # type: ignore[attr-defined]  # an attribute of a function

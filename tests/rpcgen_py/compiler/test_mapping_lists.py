@@ -1,4 +1,4 @@
-"""Tests for lists and recursion, as described in docs/mapping.md.
+"""Tests for lists and recursion, as described in docs/rpc/mapping.md.
 
 They cover long lists, deeply nested values, and the list helpers.
 

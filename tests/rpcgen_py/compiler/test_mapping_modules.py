@@ -1,4 +1,4 @@
-"""Tests for modules and warnings in docs/mapping.md, and a check that every row has a test."""
+"""Tests for modules and warnings in docs/rpc/mapping.md, and a check that every row has a test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/mapping.md, names and programs: metadata, and blocking and asyncio stubs."""
+"""docs/rpc/mapping.md, names and programs: metadata, and blocking and asyncio stubs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Conversion of all kinds of values to XDR and JSON (docs/json.md), and lookup by name."""
+"""Conversion of all kinds of values to XDR and JSON (docs/rpc/json.md), and lookup by name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Coverage of docs/wire.md: each rule must be listed once and have a test."""
+"""Coverage of docs/rpc/wire.md: each rule must be listed once and have a test."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.rpcgen_py.runtime import test_conformance_client, test_conformance_server
 
 PROJECT = Path(__file__).resolve().parents[3]
-RULES = re.findall(r"^(\d+)\. \*\*", (PROJECT / "docs" / "wire.md").read_text(), re.MULTILINE)
+RULES = re.findall(r"^(\d+)\. \*\*", (PROJECT / "docs/rpc/wire.md").read_text(), re.MULTILINE)
 
 TESTS = """
  1 test_only_strict_server_rejects_nonzero_padding

@@ -1,4 +1,4 @@
-"""Conformance of every server to docs/wire.md, however the byte stream is split."""
+"""Conformance of every server to docs/rpc/wire.md, however the byte stream is split."""
 
 from __future__ import annotations
 

@@ -95,7 +95,7 @@ DATA = call(1, 2, 3, words(4), xid=5)
     ],
 )
 def test_different_calls_have_different_keys(address: object, data: bytes) -> None:
-    """Change one of the fields that identify a call (rule 26 of docs/wire.md)."""
+    """Change one of the fields that identify a call (rule 26 of docs/rpc/wire.md)."""
     assert call_key(address, data) != call_key(CLIENT, DATA)
 
 

@@ -116,7 +116,7 @@ def test_c_server_is_found(host: Host, c_builder: CBuilder) -> None:
     server = host.private_host.start(c_builder.stock_server("calc"))
     host.private_host.wait_for_service(CALC, 1)
     try:
-        # Rule 32 of docs/wire.md: this server registers no IPv6 addresses.
+        # Rule 32 of docs/rpc/wire.md: this server registers no IPv6 addresses.
         netids = {line[2] for line in rpcinfo(host.private_host) if line[0] == str(CALC)}
         assert netids == {"tcp", "udp"}
         for transport in ("tcp", "udp"):

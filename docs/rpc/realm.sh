@@ -1,9 +1,9 @@
 #!/bin/sh
 # A Kerberos realm to try things out, on this host only. It needs no root, and no file outside DIR.
 #
-#     sh docs/realm.sh start DIR      create the realm EXAMPLE.TEST in DIR, and start its server
+#     sh docs/rpc/realm.sh start DIR      create the realm EXAMPLE.TEST in DIR, and start its server
 #     . DIR/environment               use it in this shell
-#     sh docs/realm.sh stop DIR       stop the server
+#     sh docs/rpc/realm.sh stop DIR       stop the server
 #
 # The user is alice, with the password alice. DIR/keytab has the keys of the services calc, host, kvd and
 # nfs on localhost. Debian: apt-get install krb5-kdc krb5-admin-server krb5-user
