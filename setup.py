@@ -17,7 +17,7 @@ if sys.version_info < (3, 11):  # noqa: UP036 - pip runs this file before it che
 import tomllib
 
 LINKS = {
-    "kvstore.cli.completion": "docs/completion",
+    "kvstore.cli.completion": "deploy/completion",
     "rpcgen_py.interfaces": "interfaces",
     "sunrpc_calc": "calc",  # the name `calc` could hide a user's own package
 }

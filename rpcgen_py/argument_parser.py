@@ -1,6 +1,6 @@
 """The argument parser that all commands of this distribution share.
 
-It also computes the completions for the shell scripts in `docs/completion`.
+It also computes the completions for the shell scripts in `deploy/completion`.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ STOP_LIMIT: Final = 25.0
 """Shutdown timeout in seconds.
 
 All steps together take less, unless the disk hangs. systemd waits for 30 s (`TimeoutStopSec` in
-docs/systemd/kvd.service), and would then kill the process with no explanation in its log.
+deploy/systemd/kvd.service), and would then kill the process with no explanation in its log.
 """
 
 STOP_TIMED_OUT: Final = 1

@@ -1,4 +1,4 @@
-"""The commands of compose.etcd.yaml, run on this host with other names and ports."""
+"""The commands of deploy/compose.etcd.yaml, run on this host with other names and ports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.network_namespaces import command
 from tests.ports import free_ports
 
 PROJECT = Path(__file__).resolve().parents[2]
-FILE = yaml.safe_load((PROJECT / "compose.etcd.yaml").read_text())
+FILE = yaml.safe_load((PROJECT / "deploy/compose.etcd.yaml").read_text())
 SERVICES: dict[str, dict[str, Any]] = FILE["services"]
 ADDRESS = re.compile(r"\b(0\.0\.0\.0|(?:etcd|kvd)\d):(\d+)")
 

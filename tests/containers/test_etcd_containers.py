@@ -1,4 +1,4 @@
-"""The containers of compose.etcd.yaml, used from the host.
+"""The containers of deploy/compose.etcd.yaml, used from the host.
 
 If etcd's image cannot be pulled, the tests build one from the host's etcd binaries.
 """
@@ -24,7 +24,7 @@ from tests.kvstore.etcd.cluster import program
 
 pytestmark = pytest.mark.slow
 
-FILE = "compose.etcd.yaml"
+FILE = "deploy/compose.etcd.yaml"
 IMAGE = re.findall(r"image: (\S+etcd\S+)", (PROJECT / FILE).read_text())[0]
 
 

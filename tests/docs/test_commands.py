@@ -206,4 +206,4 @@ def test_pip_installs_man_pages_and_completion(tmp_path: Path) -> None:
     for name in ("alerts.yml", "dashboard.json"):
         assert (share / "sunrpc-kv/monitoring" / name).is_file()
     (script,) = target.rglob("kvstore/cli/completion/bash/kvctl")
-    assert script.read_text() == (PROJECT / "docs/completion/bash/kvctl").read_text()
+    assert script.read_text() == (PROJECT / "deploy/completion/bash/kvctl").read_text()

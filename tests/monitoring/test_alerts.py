@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-MONITORING = Path(__file__).parents[2] / "docs/monitoring"
+MONITORING = Path(__file__).parents[2] / "deploy/monitoring"
 PAGE = Path(__file__).parents[2] / "docs/operations/monitoring.md"
 RULES = MONITORING / "alerts.yml"
 ALERTS = re.findall(r"- alert: (\w+)", RULES.read_text())

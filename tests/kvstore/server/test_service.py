@@ -22,7 +22,7 @@ from tests.network_namespaces import command
 from tests.ports import free_ports
 
 UID = 54321
-SYSTEMD_FILES = PROJECT / "docs/systemd"
+SYSTEMD_FILES = PROJECT / "deploy/systemd"
 
 
 def test_systemd_accepts_unit(tmp_path: Path) -> None:

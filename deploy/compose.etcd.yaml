@@ -1,10 +1,10 @@
 # Three members of etcd, and two kvd that keep their data there. On the host, the addresses of kvd are
 # localhost:9001 and 9002:
 #
-#     docker compose --file compose.etcd.yaml up --build --detach
+#     docker compose --file deploy/compose.etcd.yaml up --build --detach
 #     kvctl --server=localhost:9001,localhost:9002 put mykey "Hello World"
-#     docker compose --file compose.etcd.yaml exec etcd1 etcdctl get /kv/mykey
-#     docker compose --file compose.etcd.yaml down --volumes
+#     docker compose --file deploy/compose.etcd.yaml exec etcd1 etcdctl get /kv/mykey
+#     docker compose --file deploy/compose.etcd.yaml down --volumes
 #
 # Both kvd share the volume `key`, in which the first one creates the key for operators. Everything else
 # is in etcd: add more kvd, or remove them, at any time. Name all of them in --server.
@@ -15,7 +15,7 @@ x-etcd: &etcd
   environment: {ETCD_AUTO_COMPACTION_RETENTION: 1h}
 
 x-kvd: &kvd
-  build: .
+  build: ..
   image: sunrpc-kv
   init: true
   restart: unless-stopped
