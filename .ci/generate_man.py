@@ -14,12 +14,12 @@ from collections.abc import Iterator
 from importlib.metadata import version
 from pathlib import Path
 
-import calc.client
-import calc.server
 import ipc_suite.cli.main
 import kvstore.cli.main
 import kvstore.server.options
 import rpcgen_py.cli.main
+import sunrpc_calc.client
+import sunrpc_calc.server
 from rpcgen_py.argument_parser import OneLineErrorParser
 
 SEE_ALSO = {
@@ -39,8 +39,8 @@ def parsers() -> list[OneLineErrorParser]:
         kvstore.server.options.build_parser(),
         rpcgen_py.cli.main.PROGRAM.parser(),
         ipc_suite.cli.main.PROGRAM.parser(),
-        calc.server.build_parser(),
-        calc.client.build_parser(),
+        sunrpc_calc.server.build_parser(),
+        sunrpc_calc.client.build_parser(),
     ]
 
 

@@ -1,6 +1,6 @@
 """The argument parser that all commands of this distribution share.
 
-It also computes the completions for the shell scripts in `deploy/completion`.
+It also computes the completions for the shell scripts in `kvstore/cli/completion`.
 """
 
 from __future__ import annotations
@@ -36,10 +36,7 @@ _COMMANDS: Final = {
     "sunrpc_calc.client": "calc-client",
     "sunrpc_calc.server": "calc-server",
 }
-"""The name of the command that `python -m MODULE` runs, by module.
-
-The package `calc` is installed as `sunrpc_calc`, so that it does not shadow a user's own `calc`.
-"""
+"""The name of the command that `python -m MODULE` runs, by module."""
 
 
 def as_module_command(text: str) -> str:

@@ -9,7 +9,7 @@ import asyncio
 import sys
 import time
 
-from calc._generated.calc import CALC_V1AsyncClient, CALC_V1Client, operands
+from sunrpc_calc._generated.calc import CALC_V1AsyncClient, CALC_V1Client, operands
 
 
 def _call(address: str, calls: int, protection: str | None = None) -> float:

@@ -12,8 +12,8 @@ import os
 import sys
 import threading
 
-from calc._generated.calc import CALC_V1AsyncServer, CALC_V1Server, operands
 from rpcgen_py.runtime.generated import Context
+from sunrpc_calc._generated.calc import CALC_V1AsyncServer, CALC_V1Server, operands
 
 MAX_CONNECTIONS = 2000
 """More than the 1,000 idle connections of the benchmark `memory`."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 import signal
 import sys
 
-from calc.service import Calculator1, Calculator2
 from rpcgen_py import Registration, Server, services_of
+from sunrpc_calc.service import Calculator1, Calculator2
 
 
 def main(version: str, *addresses: str) -> None:

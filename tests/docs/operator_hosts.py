@@ -21,8 +21,8 @@ import pytest
 
 from tests.docs.pages import PROJECT, Step, Terminal, steps
 from tests.faults.network import Network, address
+from tests.source_tree import copy_source
 
-SOURCE_DIRECTORIES = ("kvstore", "rpcgen_py", "calc", "ipc_suite", "interfaces", "docs")
 NAMES = ("host1", "host2", "host3")
 CLIENT = "host4"
 """A host without a node, for programs that use the store."""
@@ -93,11 +93,7 @@ def service_hosts(directory: Path) -> Iterator[ServiceHosts]:
 
 def build_wheel(source: Path, wheels: Path) -> None:
     """Copy this project to `source`, and write its wheel to `wheels`."""
-    for name in SOURCE_DIRECTORIES:
-        ignored = shutil.ignore_patterns("__pycache__")
-        shutil.copytree(PROJECT / name, source / name, symlinks=True, ignore=ignored)
-    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
-        shutil.copy(PROJECT / name, source)
+    copy_source(source)
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check"]
     options = ["--no-deps", "--no-build-isolation", "--no-index", f"--wheel-dir={wheels}"]
     subprocess.run([*pip, *options, source], check=True, capture_output=True)
@@ -109,7 +105,7 @@ def _make_commands(directory: Path) -> Path:
     # The dependencies come from this environment, since pip cannot download them here.
     (dependencies := directory / "dependencies").mkdir()
     for path in Path(site.getsitepackages()[0]).iterdir():
-        if not path.name.startswith(("sunrpc_kv", "__editable__")):
+        if not path.name.startswith(("sunrpc_kv", "_editable", "rpcgen_py")):
             (dependencies / path.name).symlink_to(path)
     for name, script in {
         # Like the real sudo, this drops the user's KVCTL_* variables.

@@ -16,6 +16,7 @@ import pytest
 
 from rpcgen_py.argument_parser import COMPLETE, OneLineErrorParser
 from tests.kvstore.cluster import ENVIRONMENT, Kvd
+from tests.source_tree import copy_source
 
 PROJECT = Path(__file__).resolve().parents[2]
 COMMANDS = ("kvctl", "kvd", "rpcgen-py", "calc-server", "calc-client", "ipc_suite")
@@ -186,12 +187,7 @@ def test_completion_request_prints_options(name: str) -> None:
 
 @pytest.mark.slow
 def test_pip_installs_man_pages_and_completion(tmp_path: Path) -> None:
-    source = tmp_path / "source"
-    for name in ("kvstore", "rpcgen_py", "calc", "interfaces", "docs"):
-        ignored = shutil.ignore_patterns("__pycache__")
-        shutil.copytree(PROJECT / name, source / name, symlinks=True, ignore=ignored)
-    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
-        shutil.copy(PROJECT / name, source)
+    source = copy_source(tmp_path / "source")
     target = tmp_path / "target"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
     options = ["--no-deps", "--no-build-isolation", "--no-index", "--ignore-installed"]
@@ -206,4 +202,4 @@ def test_pip_installs_man_pages_and_completion(tmp_path: Path) -> None:
     for name in ("alerts.yml", "dashboard.json"):
         assert (share / "sunrpc-kv/monitoring" / name).is_file()
     (script,) = target.rglob("kvstore/cli/completion/bash/kvctl")
-    assert script.read_text() == (PROJECT / "deploy/completion/bash/kvctl").read_text()
+    assert script.read_text() == (PROJECT / "kvstore/cli/completion/bash/kvctl").read_text()

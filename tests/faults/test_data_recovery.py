@@ -106,7 +106,4 @@ def test_documented_commands_are_covered(name: str) -> None:
     for command, options in documented:
         assert command in OTHER_COMMANDS or any(
             command == other and options <= with_options for other, with_options in covered
-        ), (
-            f"{name}.md: add {command} {' '.join(options)} to a runbook in "
-            "data_recovery.RUNBOOKS"
-        )
+        ), f"{name}.md: add {command} {' '.join(options)} to a runbook in data_recovery.RUNBOOKS"

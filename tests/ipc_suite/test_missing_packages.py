@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 import ipc_suite
-from calc import client
 from ipc_suite import MissingPackageError, SystemVSegment, connect, listen
 from ipc_suite.benchmark.comparison import OWN, RPC, compare, html_page
 from ipc_suite.cli import benchmark
 from ipc_suite.cli.main import PROGRAM
+from sunrpc_calc import client
 
 PACKAGES = ["atomicshm", "posix_ipc", "sysv_ipc"]
 IMPORTERS = ["barrier", "ring", "channels.rings", "channels.posix_queues", "channels.sysv_queues"]

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 import rpcgen_py
-from calc import server as calc_server
 from ipc_suite.cli.main import PROGRAM as IPC_SUITE
 from kvstore.server import options as kvd
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY
 from rpcgen_py.cli.main import main
 from rpcgen_py.command_group import CommandGroup
+from sunrpc_calc import server as calc_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable

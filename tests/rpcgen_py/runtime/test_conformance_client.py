@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from calc._generated.calc import CALC_V1
 from rpcgen_py.runtime.auth.flavor import AuthNone
 from rpcgen_py.runtime.client_core import ClientCore
 from rpcgen_py.runtime.errors import (
@@ -29,6 +28,7 @@ from rpcgen_py.runtime.errors import (
 )
 from rpcgen_py.runtime.precomputed_headers import is_reply
 from rpcgen_py.runtime.record_marking import RecordError, RecordParser
+from sunrpc_calc._generated.calc import CALC_V1
 from tests.rpcgen_py.runtime.transport.harness import Connecting, fake_server, receive_call
 from tests.rpcgen_py.runtime.wire.messages import (
     AUTH_ERROR,

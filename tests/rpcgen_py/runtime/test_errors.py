@@ -9,12 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from calc._generated.calc import (
-    answer,
-    answer_CALC_DIVISION_BY_ZERO,
-    answer_CALC_OK,
-    answer_default,
-)
 from rpcgen_py import expect
 from rpcgen_py.errors import StatusError
 from rpcgen_py.runtime import errors
@@ -25,6 +19,12 @@ from rpcgen_py.runtime._generated.rpc_msg import (
     auth_stat,
 )
 from rpcgen_py.runtime.address import MAX_UNIX_PATH, Address, parse_address
+from sunrpc_calc._generated.calc import (
+    answer,
+    answer_CALC_DIVISION_BY_ZERO,
+    answer_CALC_OK,
+    answer_default,
+)
 
 CLASSES = [
     value

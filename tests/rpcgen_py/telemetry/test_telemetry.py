@@ -20,7 +20,10 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 from prometheus_client import CollectorRegistry
 
-from calc._generated.calc import (
+from rpcgen_py import AsyncServer, Hook, Server, connect, connect_async
+from rpcgen_py.runtime.errors import ProcedureUnavailableError, RemoteSystemError
+from rpcgen_py.telemetry import CallIds, LogCalls, PrometheusMetrics, SlowCalls, Tracing
+from sunrpc_calc._generated.calc import (
     CALC_PROG,
     CALC_V1,
     CALC_V1AsyncClient,
@@ -29,10 +32,7 @@ from calc._generated.calc import (
     CALC_V1Server,
     operands,
 )
-from calc.service import Calculator1
-from rpcgen_py import AsyncServer, Hook, Server, connect, connect_async
-from rpcgen_py.runtime.errors import ProcedureUnavailableError, RemoteSystemError
-from rpcgen_py.telemetry import CallIds, LogCalls, PrometheusMetrics, SlowCalls, Tracing
+from sunrpc_calc.service import Calculator1
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ from typing import Any, Literal, get_args
 
 import pytest
 
-from calc._generated.calc import CALC_PROG
 from rpcgen_py.runtime._generated.rpcbind import RPCBVERS4Server, rp__list, rpcb
 from rpcgen_py.runtime.address import Address, parse_address
 from rpcgen_py.runtime.errors import (
@@ -32,6 +31,7 @@ from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address, parse_registered_address
 from rpcgen_py.runtime.rpcbind.registration import Registration, services_of
 from rpcgen_py.runtime.transport.threaded_server import Server
+from sunrpc_calc._generated.calc import CALC_PROG
 from tests.network_namespaces import PrivateHost, command, first_line
 from tests.ports import free_ports
 from tests.rpcgen_py.runtime.rpcbind.conftest import NullService

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from calc._generated.calc import CALC_V2, answer_CALC_OK, operands
 from rpcgen_py import AuthSys, TlsOptions, connect, connect_async, expect, find
 from rpcgen_py.errors import ConnectError, RpcError
+from sunrpc_calc._generated.calc import CALC_V2, answer_CALC_OK, operands
 from tests.certificates import authority
 from tests.other_systems import System
 from tests.rpcgen_py.runtime.transport import harness

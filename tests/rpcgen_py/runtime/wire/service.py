@@ -9,17 +9,17 @@ Version 2 exists only so that there is more than one version.
 
 from __future__ import annotations
 
-from calc._generated.calc import (
+from rpcgen_py.runtime.context import Context, Identity
+from rpcgen_py.runtime.errors import AuthStat
+from rpcgen_py.runtime.generated import NO_REPLY
+from rpcgen_py.runtime.program import Procedure
+from sunrpc_calc._generated.calc import (
     CALC_V1AsyncServer,
     CALC_V1Server,
     CALC_V2AsyncServer,
     CALC_V2Server,
     operands,
 )
-from rpcgen_py.runtime.context import Context, Identity
-from rpcgen_py.runtime.errors import AuthStat
-from rpcgen_py.runtime.generated import NO_REPLY
-from rpcgen_py.runtime.program import Procedure
 
 PROGRAM = 0x31230000
 ADD, SUBTRACT, MULTIPLY = 1, 2, 3

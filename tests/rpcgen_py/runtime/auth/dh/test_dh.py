@@ -17,8 +17,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from calc._generated.calc import CALC_V1, CALC_V1AsyncServer, operands
-from calc.service import Calculator1
 from rpcgen_py.cli.main import main
 from rpcgen_py.runtime._generated.auth_dh import (
     authdh_cred_ADN_NICKNAME,
@@ -33,6 +31,8 @@ from rpcgen_py.runtime.auth.dh.keys import DhKeys, add_new_key, decrypt, encrypt
 from rpcgen_py.runtime.auth.dh.server import MAX_CONVERSATIONS, DhServer
 from rpcgen_py.runtime.context import Peer
 from rpcgen_py.runtime.errors import AuthError, AuthStat, BadReplyError, CredentialsError
+from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncServer, operands
+from sunrpc_calc.service import Calculator1
 from tests.network_namespaces import first_line, run_in_process
 from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport import harness
