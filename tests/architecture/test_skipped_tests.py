@@ -29,6 +29,18 @@ def cached_results(
     return entries
 
 
+@pytest.mark.parametrize(
+    ("markers", "may_retry"),
+    [([], False), (["slow"] * 5, True), (["slow"] * 6, False), (["slow", "never_retried"], False)],
+)
+def test_few_failures_are_retried(markers: list[str], may_retry: bool) -> None:
+    plugin = SkipReport(accepted=None)
+    for i, marker in enumerate(markers):
+        report = pytest.TestReport(f"test_{i}", ("", 1, ""), {marker: 1}, "failed", None, "call")
+        plugin.pytest_runtest_logreport(report)
+    assert cached_results(plugin, pytest.ExitCode.TESTS_FAILED)["failed/may_retry"] == may_retry
+
+
 def test_long_passed_tests_repeat_one_case() -> None:
     plugin = SkipReport(accepted=None)
     passed = ["test_long[1]", "test_long[2]", "test_long_alone", "test_short[1]", "test_short[2]"]
@@ -37,6 +49,7 @@ def test_long_passed_tests_repeat_one_case() -> None:
             nodeid=name,
             when="call",
             passed="failed" not in name,
+            failed=False,
             skipped=False,
             duration=LONG_SECONDS if "long" in name else 0.0,
         )
@@ -54,7 +67,12 @@ def test_skipped_tests_run_later() -> None:
     plugin = SkipReport(accepted=None)
     for name in ("a.py::test_root", "whole.py"):
         report = SimpleNamespace(
-            nodeid=name, when="setup", passed=False, skipped=True, longrepr=("", 1, "needs root")
+            nodeid=name,
+            when="setup",
+            passed=False,
+            failed=False,
+            skipped=True,
+            longrepr=("", 1, "needs root"),
         )
         plugin.pytest_runtest_logreport(cast("pytest.TestReport", report))
     names = ("a.py::test_root", "a.py::test_any", "whole.py::test_a")
