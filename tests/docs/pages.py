@@ -35,7 +35,10 @@ def section(text: str, heading: str) -> str:
     level = heading.partition(" ")[0]
     before, separator, after = text.partition(f"\n{heading}\n")
     assert separator, (heading, before[:80])
-    return re.split(rf"^#{{1,{len(level)}}} ", after, maxsplit=1, flags=re.MULTILINE)[0]
+    # Code blocks match, too, so that a comment in one is not taken for a heading.
+    code_or_heading = rf"^ *```.*?^ *```|^(#{{1,{len(level)}}}) "
+    matches = re.finditer(code_or_heading, after, re.MULTILINE | re.DOTALL)
+    return after[: next((match.start() for match in matches if match[1]), None)]
 
 
 def blocks(text: str, language: str = "console") -> list[str]:
@@ -104,7 +107,9 @@ def steps(text: str) -> Iterator[Step]:
 
 def script_steps(text: str) -> Iterator[Step]:
     """Yield the commands of a page's scripts. Comments after a command show its output."""
-    for block in blocks(text, "sh"):
+    scripts = blocks(text, "sh")
+    assert scripts, text
+    for block in scripts:
         command = ""
         output: list[str] = []
         for line in block.splitlines():
