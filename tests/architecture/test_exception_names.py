@@ -50,7 +50,7 @@ def is_exception(name: str) -> bool:
     return isinstance(builtin, type) and issubclass(builtin, Exception)
 
 
-@pytest.mark.parametrize("package", ["sunrpc_calc", *ERROR_MODULES])
+@pytest.mark.parametrize("package", ["calc", *ERROR_MODULES])
 def test_exceptions_end_in_error_or_timeout(package: str) -> None:
     names = exception_bases(package).keys() - OTHER_NAMES
     assert names

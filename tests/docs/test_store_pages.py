@@ -32,9 +32,13 @@ from tests.docs.pages import (
 )
 from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT, Kvd, python, started, within
 from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd, program
+from tests.network_namespaces import PrivateHost
 from tests.ports import free_ports
 
 STOP_JOBS = "kill $(jobs -p) 2>/dev/null\nwait\n"
+
+PARTS_WITHOUT_TOOLS = ("## A local cluster", "## RPC from Python", "## IPC")
+"""The README's sections that need only Python. The tests of C and containers run the others."""
 
 
 @pytest.fixture
@@ -79,32 +83,22 @@ def test_cluster_started_by_hand(user: dict[str, str]) -> None:
     assert log.count("kvd: stopping") == 3
 
 
-@pytest.mark.parametrize("part", ["Store", "RPC", "IPC"])
-def test_readme_commands(user: dict[str, str], part: str) -> None:
-    home = user["HOME"]
-    text = on_free_ports(section(README, f"## {part}"), 4045)
+@pytest.mark.parametrize("heading", PARTS_WITHOUT_TOOLS)
+def test_readme_commands(user: dict[str, str], heading: str) -> None:
+    home = Path(user["HOME"])
+    (home / "tour").mkdir()
     with Terminal(["env", f"--chdir={home}", "bash"], user) as terminal:
-        for step in script_steps(text):
-            if step.command == "kvctl cluster wipe --yes":
-                run_python_example(terminal, text)
-            if not step.command.startswith("pip install"):
-                terminal.follow(step)
-    assert not list(Path(home).rglob("cluster.json"))
+        for step in script_steps(on_free_ports(section(README, heading), 4045)):
+            terminal.follow(step)
+    assert not list(home.rglob("cluster.json"))
 
 
-def run_python_example(terminal: Terminal, text: str) -> None:
-    """Run the Python program of the README, which watches a key, and change that key."""
-    (program,) = blocks(text, "python")
-    code, output = terminal.type(f"""\
-        env --default-signal=INT python3 -u -c {shlex.quote(program)} > output 2>&1 &
-        until grep -qs complete output; do sleep 0.1; done
-        kvctl put mykey changed > replicated
-        until [ $(grep -c complete output) = 2 ]; do sleep 0.1; done
-        kill -INT $!; wait $!; cat output""")
-    item, *events = output
-    assert item.startswith("Item(key=b'mykey', value=b'Hello Python', ")
-    expected = ["put Hello Python", "complete ", "put changed", "complete ", "stopped"]
-    assert (code, events) == (0, expected)
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
+def test_readme_commands_for_etcd(user: dict[str, str]) -> None:
+    with PrivateHost(rpcbind=False) as host, Terminal(host.inside("bash"), user) as terminal:
+        for step in script_steps(section(README, "## etcd's API")):
+            terminal.follow(step)
 
 
 def test_demo_prints_transcript_and_cleans_up(user: dict[str, str]) -> None:
