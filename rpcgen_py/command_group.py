@@ -11,6 +11,7 @@ import importlib
 import os
 import sys
 from io import TextIOWrapper
+from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -27,10 +28,11 @@ EXIT_BROKEN_PIPE: Final = 128 + 13
 
 
 class Subcommand(NamedTuple):
-    """A subcommand, and the module with its two functions."""
+    """A subcommand, the module with its two functions, and the heading above it in the help."""
 
     summary: str
     module: str
+    heading: str = ""
 
 
 class CommandGroup:
@@ -142,13 +144,15 @@ class CommandGroup:
 
     def _overview(self) -> str:
         width = max(map(len, self.commands))
-        lines = [f"  {name:{width}}  {command.summary}" for name, command in self.commands.items()]
+        lines = []
+        for heading, commands in groupby(self.commands.items(), lambda item: item[1].heading):
+            lines += ["", f"{heading}:"] if heading else [""]
+            lines += [f"  {name:{width}}  {command.summary}" for name, command in commands]
         return "\n".join(
             [
                 f"usage: {self.name} COMMAND [ARGUMENT...]",
                 "",
                 self.description,
-                "",
                 *lines,
                 "",
                 f"Run '{self.name} COMMAND --help' for the arguments and options of a command.",

@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ipc_suite.channels.interface import MessageClient
-from ipc_suite.cli.jobs import OLDEST_JOB_INTERVAL, JobQueue, ShellJob
+from ipc_suite.cli.demos.jobs import OLDEST_JOB_INTERVAL, JobQueue, ShellJob
 from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 from tests.ipc_suite.channels.clients import read_line
 from tests.ipc_suite.conftest import run
@@ -28,7 +28,8 @@ def running(*arguments: str, setting: str = "") -> Iterator[subprocess.Popen[str
     """Run a server command, and stop it with Ctrl-C. `setting` is Python code to run first."""
     argv = [command("ipc_suite"), *arguments]
     if setting:
-        program = f"from ipc_suite.cli import jobs, main; {setting}; main.PROGRAM.run()"
+        imports = "from ipc_suite.cli import main; from ipc_suite.cli.demos import jobs"
+        program = f"{imports}; {setting}; main.PROGRAM.run()"
         argv[:1] = [sys.executable, "-c", program]
     pipe = subprocess.PIPE
     with subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:

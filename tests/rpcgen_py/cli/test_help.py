@@ -49,6 +49,16 @@ def test_help_and_version_commands(
     )
 
 
+def test_help_separates_tools_from_demonstrations(capsys: pytest.CaptureFixture[str]) -> None:
+    assert IPC_SUITE.run(["--help"]) == 0
+    _, _, tools, demonstrations, *_ = (
+        [line.split()[0] for line in paragraph.splitlines()]
+        for paragraph in capsys.readouterr().out.split("\n\n")
+    )
+    assert tools == ["tools:", "list", "clean", "benchmark"]
+    assert demonstrations == ["demonstrations:", *list(IPC_SUITE.commands)[3:]]
+
+
 def test_unknown_option_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["call", "--host", "localhost", "ADD"])
