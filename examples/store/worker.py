@@ -1,0 +1,53 @@
+"""A worker that holds a lock, watches the keys below jobs/, and does each job that appears.
+
+    $ eval "$(kvctl cluster start)"
+    $ kvctl put jobs/1 "a mail to Ann"
+    $ python3 worker.py
+    waiting for the lock
+    waiting for jobs
+    jobs/1: a mail to Ann
+
+It does new jobs as soon as you put them, until Ctrl-C. Start a second worker in another terminal:
+it waits for the lock, and takes over when the first one stops or dies. If a worker dies during a
+job, the next one does that job again.
+"""
+
+import sys
+from contextlib import suppress
+
+import kvstore
+
+
+def do_job(job: kvstore.Item) -> None:
+    """Print the job. Put your own work here."""
+    print(f"{job.key.decode()}: {job.text}", flush=True)
+
+
+def work(store: kvstore.Store) -> None:
+    """Wait for the lock. Then do the jobs that exist, and each new one."""
+    print("waiting for the lock", flush=True)
+    with store.lock("worker", ttl=10) as held, store.follow(prefix="jobs/") as events:
+        print("waiting for jobs", flush=True)
+        for event in events:
+            if event.kind != "put":
+                continue
+            held.check()  # raises if the lock is lost, for example after a network failure
+            job = event.item
+            do_job(job)
+            # Keep the key if somebody has put another job there meanwhile.
+            txn = store.txn().when(job.key, mod_revision=job.mod_revision)
+            txn.then.delete(job.key)
+            txn.commit()
+
+
+def main() -> None:
+    """Work for the cluster that KVCTL_SERVER names."""
+    try:
+        with suppress(KeyboardInterrupt), kvstore.connect() as store:
+            work(store)
+    except kvstore.KvError as error:
+        sys.exit(f"worker.py: {error}")
+
+
+if __name__ == "__main__":
+    main()
