@@ -1,20 +1,25 @@
 """The documentation site, which `make site` builds with Sphinx.
 
 The site has the repository's own layout, so links work there as they do between the files. Its
-navigation comes from the tables in docs/README.md.
+navigation comes from the tables in docs/README.md. api_reference.py adds the pages in docs/api.
 """
 
 import re
 import shutil
+import sys
 from pathlib import Path
 from typing import Any
 
+sys.path.insert(0, str(Path(__file__).parent))
+
 project = "sunrpc-kv"
-extensions = ["myst_parser"]
+project_copyright = "2026 the sunrpc-kv maintainers, under the MIT License"
+extensions = ["myst_parser", "api_reference"]
 root_doc = "README"
 include_patterns = [
     "*.md",
     "docs/**.md",
+    "docs/api/*.rst",
     "**/README.md",
     "benchmarks/results/*.md",
 ]
@@ -22,8 +27,16 @@ exclude_patterns = ["build", "tests/*/**", ".*"]
 # Examples of .x files are highlighted as C, but their lines that begin with `%` are not valid C.
 suppress_warnings = ["misc.highlighting_failure"]
 
+smartquotes = False  # it would turn the two hyphens of an option into a dash
+
 myst_enable_extensions = ["html_image"]
 myst_heading_anchors = 3
+
+autodoc_member_order = "bysource"
+add_module_names = False
+maximum_signature_line_length = 88
+python_use_unqualified_type_names = True
+toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_title = project
@@ -39,12 +52,15 @@ def _add_navigation(app: Any, name: str, source: list[str]) -> None:
     """Append a table of contents to the README, with a chapter for each table in docs/README.md."""
     if name != "README":
         return
-    chapters = {"Start": ["docs/README", "docs/install"]}
-    listed = {"README", *chapters["Start"]}
+    start = ["docs/README", "docs/install", "examples/README", "ARCHITECTURE"]
+    chapters = {"Start": [page for page in start if page in app.env.found_docs]}
+    reference = sorted(page for page in app.env.found_docs if page.startswith("docs/api"))
+    listed = {"README", *start, *reference}
     for caption, rows in TABLE.findall(Path(app.srcdir, "docs/README.md").read_text()):
         pages = [f"docs/{page}" for page in PAGE.findall(rows)]
         chapters[caption] = [page for page in pages if page not in listed]
         listed.update(pages)
+    chapters["API reference"] = reference
     chapters["More"] = sorted(app.env.found_docs - listed)
     for caption, pages in chapters.items():
         entries = "\n".join(f"/{page}" for page in pages)

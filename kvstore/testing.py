@@ -26,6 +26,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+__all__ = ["start_node"]
+
 
 @contextmanager
 def start_node() -> Iterator[str]:

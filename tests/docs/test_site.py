@@ -1,17 +1,27 @@
-"""The links of all pages, and the documentation site with its offline search."""
+"""The links of all pages, and the documentation site with its API reference and its search."""
 
 from __future__ import annotations
 
 import re
 import shutil
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from pkgutil import iter_modules
+from types import ModuleType
 
 import pytest
 
+import ipc_suite
+import kvstore
+import rpcgen_py
 from tests.docs.pages import PROJECT, python
 
-PAGES = [*sorted(PROJECT.glob("*.md")), *sorted((PROJECT / "docs").rglob("*.md"))]
+PAGES = [
+    page
+    for pattern in ("*.md", "docs/**/*.md", "examples/**/*.md")
+    for page in sorted(PROJECT.glob(pattern))
+]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: f"{page.parent.name}/{page.name}")
@@ -20,23 +30,52 @@ def test_links_have_targets(page: Path) -> None:
         assert (page.parent / target).exists(), target
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(find_spec("furo") is None, reason="needs Sphinx: make site")
-@pytest.mark.skipif(shutil.which("chromedriver") is None, reason="needs chromium-driver")
-def test_site_builds_and_is_searchable(tmp_path: Path) -> None:
-    words = ["--quiet", "--fail-on-warning", "--keep-going", "-c", "docs", ".", tmp_path]
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the site, which must cause no warnings. Return its directory."""
+    if find_spec("furo") is None:
+        pytest.skip("needs Sphinx: make site")
+    directory = tmp_path_factory.mktemp("site")
+    words = ["--quiet", "--fail-on-warning", "--keep-going", "-c", "docs", ".", directory]
     python(PROJECT, "-m", "sphinx", *words)
-    assert (tmp_path / "index.html").exists()
+    return directory
 
+
+@pytest.mark.slow
+@pytest.mark.parametrize("package", [ipc_suite, kvstore, rpcgen_py], ids=lambda p: p.__name__)
+def test_reference_has_every_public_name(site: Path, package: ModuleType) -> None:
+    names = [name for _, name, _ in iter_modules(package.__path__) if not name.startswith("_")]
+    modules = [package, *(import_module(f"{package.__name__}.{name}") for name in names)]
+    navigation = (site / "index.html").read_text()
+    for module in (module for module in modules if hasattr(module, "__all__")):
+        path = f"docs/api/{module.__name__}.html"
+        assert f'href="{path}"' in navigation
+        anchors = set(re.findall(r' id="(?:module-)?([\w.]+)"', (site / path).read_text()))
+        assert {f"{module.__name__}.{name}" for name in module.__all__} <= anchors
+
+
+@pytest.mark.slow
+def test_docstrings_are_rendered_as_markdown(site: Path) -> None:
+    html = (site / "docs/api/ipc_suite.html").read_text()
+    assert '<span class="pre">mode=</span></code>' in html
+    assert '<span class="kn">import</span> <span class="n">listen</span>' in html
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("chromedriver") is None, reason="needs chromium-driver")
+def test_search_finds_pages_and_names(site: Path) -> None:
     from selenium.webdriver import Chrome, ChromeOptions, ChromeService
     from selenium.webdriver.support.wait import WebDriverWait
 
     options = ChromeOptions()
     options.add_argument("--headless=new")
     options.add_argument("--no-sandbox")
+    results = ("css selector", "ul.search a")
     with Chrome(options, ChromeService(shutil.which("chromedriver"))) as browser:
-        browser.get(f"file://{tmp_path}/search.html?q=fencing")
-        results = ("css selector", "ul.search a")
-        WebDriverWait(browser, 30).until(
-            lambda driver: "kvctl" in {link.text for link in driver.find_elements(*results)}
-        )
+        for query, title in (("fencing", "kvctl"), ("start_node", "kvstore.testing.start_node")):
+            browser.get(f"file://{site}/search.html?q={query}")
+            WebDriverWait(browser, 30).until(
+                lambda driver, title=title: (
+                    title in {link.text for link in driver.find_elements(*results)}
+                )
+            )
