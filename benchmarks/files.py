@@ -2,8 +2,8 @@
 
 One client, which uses libnfs, repeatedly opens a file, reads or overwrites it, and closes it. A
 read takes three calls, and an overwrite five. An overwritten file must survive the death of the
-client or the node at any moment, which takes two puts. So the target for overwrites is relative to
-the rate of puts to kvd, and only that for reads is relative to nfs-ganesha.
+client or the node at any moment, which takes two puts. So overwrites are also compared with the
+rate of puts to kvd.
 """
 
 from __future__ import annotations
@@ -15,27 +15,28 @@ import tempfile
 from pathlib import Path
 
 import kvstore
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions, require_programs
+from benchmarks.report import Figures, Row, Section
 from benchmarks.store.load_run import run_load
 from benchmarks.store.our_cluster import Cluster
 from benchmarks.store.run import build
 from tests.services.ganesha import ganesha, put
 
-ROUNDS = 7
-SECONDS = 2
+ROUNDS = 3
+SECONDS = 1
 VALUE = b"x" * 100
-READS_AIM, WRITES_AIM = 0.7, 0.4
-"""Ratios to reach: of reads to those of nfs-ganesha, and of overwrites to puts."""
-TOOLS = ("ganesha.nfsd", "nfs-cp", "rpcbind")
+# name of the figure → our load, and the load to compare it with
+RATIOS = {
+    "read": ("ours, read", "ganesha, read"),
+    "write": ("ours, write", "ganesha, write"),
+    "write-put": ("ours, write", "put"),
+}
 
 
 def run(*, quick: bool) -> Section:
     """Run all loads in turn. Needs gcc, libnfs-dev, and root for nfs-ganesha's own network."""
     rounds, seconds = (1, 1) if quick else (ROUNDS, SECONDS)
-    title = "Files of 100 bytes over NFS"
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        skipped = {"files/s": f"skipped: needs {', '.join(missing)}"}
-        return Section("files", title, [Row("nfs-ganesha", skipped)], [])
+    require_programs("ganesha.nfsd", "nfs-cp", "rpcbind")
     directory = Path(tempfile.mkdtemp(prefix="bench-files-", dir=Path.cwd()))
     rates: dict[str, list[float]] = {
         name: [] for name in ("ganesha, read", "ours, read", "ganesha, write", "ours, write", "put")
@@ -71,13 +72,11 @@ def run(*, quick: bool) -> Section:
         Row(name, {"a second": f"{statistics.median(values):,.0f}"})
         for name, values in rates.items()
     ]
-    reads = _ratio(rates["ours, read"], rates["ganesha, read"])
-    writes = _ratio(rates["ours, write"], rates["put"])
-    aims = [  # "x" stands for "times as fast as"
-        Aim("files read x nfs-ganesha", reads, READS_AIM),
-        Aim("files overwritten x put", writes, WRITES_AIM),
-    ]
-    return Section("files", title, rows, aims)
+    figures: Figures = {}
+    for name, (own_load, other_load) in RATIOS.items():
+        figures[name] = _ratio(rates[own_load], rates[other_load])
+        rows.append(Row(f"({own_load}) ÷ ({other_load})", {"ratio": f"{figures[name]:.2f}"}))
+    return Section("Files of 100 bytes over NFS", rows, figures, find_versions("nfs-ganesha"))
 
 
 def _rate(command: list[str]) -> float:

@@ -22,7 +22,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
-from benchmarks.report import Aim, Row, Section
+from benchmarks.report import Row, Section
 from kvstore.hotcache.admission import Admission
 
 WARM_UP = 300
@@ -111,7 +111,6 @@ def run(*, quick: bool) -> Section:
         "LRU, whole": lambda _memo: Lru(slots),
     }
     rows = [Row("ideal LFU", {"hit ratio, %": f"{workload.ideal:.1f}"})]
-    aims = []
     for name, create_cache in caches.items():
         cache = create_cache(0)
         ratio = workload.warm(cache)
@@ -120,7 +119,6 @@ def run(*, quick: bool) -> Section:
             "below ideal": f"{workload.ideal - ratio:.1f}",
             "fills per 1,000 gets": f"{1000 * cache.fills / (WARM_UP * slots):.0f}",
         }
-        below_ideal = workload.ideal - ratio
         if "whole" not in name:
             below_ideal_with_memo = workload.ideal - workload.warm(create_cache(slots // 10))
             below_ideal_with_full_memo = workload.ideal - workload.warm(create_cache(200 * slots))
@@ -131,18 +129,7 @@ def run(*, quick: bool) -> Section:
         for gets, ratio_after_shift in zip(GETS_AFTER_SHIFT, workload.shift(cache), strict=True):
             cells[f"{gets} gets a slot after a shift, %"] = f"{ratio_after_shift:.1f}"
         rows.append(Row(name, cells))
-        if name.startswith("ours, "):
-            aims += [
-                Aim(f"zipf: {name}: below ideal LFU", below_ideal, 3, smaller_is_better=True),
-                Aim(
-                    f"zipf: {name}: the same, 1 in 64",
-                    below_ideal_with_memo,
-                    3,
-                    smaller_is_better=True,
-                ),
-                Aim(f"zipf: {name}: lost by a scan", lost_by_scan, 2, smaller_is_better=True),
-            ]
-    return Section("zipf", "Which keys are hot: Zipf, s = 0.99, room for 1 %", rows, aims)
+    return Section("Which keys are hot: Zipf, s = 0.99, room for 1 %", rows)
 
 
 class Zipf:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-ROUNDS = 9
+ROUNDS = 5
 SECONDS = 0.05
 
 Clock = Callable[[], float]

@@ -21,7 +21,8 @@ from typing import NamedTuple, Protocol
 import grpc
 
 import kvstore
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions, require_programs
+from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd, put_request, txn_request
 from benchmarks.store.our_cluster import Cluster
 
@@ -45,6 +46,7 @@ SNAPSHOT_PAUSE = 3.0
 class Content(NamedTuple):
     """The content of the cluster. A quick run uses only `quick_keys` keys."""
 
+    figure: str
     name: str
     keys: int
     value: bytes
@@ -52,8 +54,8 @@ class Content(NamedTuple):
 
 
 CONTENTS = (
-    Content("1,000,000 keys of 256 bytes", 1_000_000, bytes(256), 50_000),
-    Content("1 GB in values of 100 kB", 10_000, bytes(100_000), 500),
+    Content("keys", "250,000 keys of 256 bytes", 250_000, bytes(256), 50_000),
+    Content("values", "250 MB in values of 100 kB", 2500, bytes(100_000), 500),
 )
 
 Puts = list[tuple[bytes, bytes]]
@@ -66,12 +68,10 @@ class Client(Protocol):
 
 
 def run(*, quick: bool) -> Section:
-    """Fill both clusters, and add members. Needs etcd-server, etcd-client and grpcio.
-
-    This takes several minutes.
-    """
+    """Fill both clusters, and add members."""
+    require_programs("etcd", "etcdctl")
     rows: list[Row] = []
-    aims: list[Aim] = []
+    figures: Figures = {}
     for content in CONTENTS:
         keys = content.quick_keys if quick else content.keys
         # In the current directory and not in /tmp, which may be in memory.
@@ -93,8 +93,8 @@ def run(*, quick: bool) -> Section:
         }
         ratio = statistics.median(kvd / etcd for kvd, etcd in pairs)
         rows.append(Row(content.name, cells | {"ratio": f"{ratio:.2f}"}))
-        aims.append(Aim(f"vote after / etcd's, {content.name}", ratio, 1.0, smaller_is_better=True))
-    return Section("joining", "A new member under load", rows, aims)
+        figures[content.figure] = ratio
+    return Section("A new member under load", rows, figures, find_versions("etcd"))
 
 
 class System(NamedTuple):

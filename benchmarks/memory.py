@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from benchmarks.calls.run import build
-from benchmarks.report import Aim, Row, Section
+from benchmarks.report import Figures, Row, Section
 
 MIB = 1024 * 1024
 IDLE_CONNECTIONS = 1000
@@ -69,12 +69,12 @@ def _measure_server(
 
 
 def run(*, quick: bool) -> Section:
-    """Measure both servers, and `AsyncServer` also after many calls. Takes half a minute."""
+    """Measure both servers, and `AsyncServer` also after many calls."""
     with tempfile.TemporaryDirectory() as scratch:
         directory = Path(scratch)
         build(directory)
         # Of this server, only the size with idle connections matters, so a few calls are enough.
-        threaded_size, _, _ = _measure_server(directory, "threaded", CALLS_AT_ONCE)
+        threaded_size, _, threaded_base = _measure_server(directory, "threaded", CALLS_AT_ONCE)
         idle_size, early_size, late_size = _measure_server(
             directory, "asyncio", 20_000 if quick else 1_000_000
         )
@@ -90,18 +90,8 @@ def run(*, quick: bool) -> Section:
         Row("after 10,000 calls", {"MiB resident": f"{early_size:.1f}"}),
         Row("after 1,000,000 more", {"MiB resident": f"{late_size:.1f}"}),
     ]
-    aims = [
-        Aim(
-            f"memory: MiB with {IDLE_CONNECTIONS:,} idle connections",
-            idle_size,
-            150,
-            smaller_is_better=True,
-        ),
-        Aim(
-            "memory: MiB gained by 1,000,000 calls",
-            late_size - early_size,
-            1,
-            smaller_is_better=True,
-        ),
-    ]
-    return Section("memory", "Memory of the servers", rows, aims)
+    figures: Figures = {  # KiB for each idle connection
+        "threads": (threaded_size - threaded_base) * 1024 / IDLE_CONNECTIONS,
+        "asyncio": (idle_size - late_size) * 1024 / IDLE_CONNECTIONS,
+    }
+    return Section("Memory of the servers", rows, figures)

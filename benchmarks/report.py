@@ -1,16 +1,23 @@
-"""The results of a benchmark as a table, a plot and JSON under benchmarks/results."""
+"""The results of the benchmarks, as tables and as JSON under benchmarks/results."""
 
 from __future__ import annotations
 
 import json
+import os
 import platform
+import re
 import sys
 import sysconfig
-from dataclasses import asdict, dataclass
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypedDict
 
 RESULTS = Path(__file__).with_name("results")
-LONGEST_BAR = 6.0
+
+Figures = dict[str, float | None]
+"""The numbers that pages can quote, by name; see `benchmarks.figures`. None means "failed"."""
 
 
 @dataclass(frozen=True)
@@ -22,42 +29,45 @@ class Row:
 
 
 @dataclass(frozen=True)
-class Aim:
-    """A target, `aim`, and the measured value, `reached`."""
-
-    name: str
-    reached: float
-    aim: float
-    smaller_is_better: bool = False
-
-    @property
-    def met(self) -> bool:
-        """Return whether the measured value meets the aim."""
-        return self.reached <= self.aim if self.smaller_is_better else self.reached >= self.aim
-
-    @property
-    def share(self) -> float:
-        """The length of the aim's bar: 1 if the aim is just met, and at most `LONGEST_BAR`."""
-        if not self.smaller_is_better:
-            return min(self.reached / self.aim, LONGEST_BAR)
-        return self.aim / max(self.reached, self.aim / LONGEST_BAR)
-
-
-@dataclass(frozen=True)
 class Section:
-    """One benchmark: its table and its aims."""
+    """One benchmark. `peers` has the versions of the software that it compares with."""
 
-    name: str
     title: str
     rows: list[Row]
-    aims: list[Aim]
+    figures: Figures = field(default_factory=dict)
+    peers: dict[str, str] = field(default_factory=dict)
+    note: str = ""
 
 
-def interpreter() -> str:
-    """Return the interpreter's name and version, and whether it was built with optimisations."""
-    built = "with" if optimised() else "without"
+class Result(TypedDict):
+    """A section as results.json has it, with the conditions of its run."""
+
+    title: str
+    note: str
+    date: str
+    cores: int
+    machine: str
+    python: str
+    peers: dict[str, str]
+    rows: dict[str, dict[str, str]]
+    figures: Figures
+
+
+def create_result(section: Section) -> Result:
+    """Return the result of a section that has just run on this machine."""
+    cpu = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     name = f"{platform.python_implementation()} {platform.python_version()}"
-    return f"{name}, built {built} optimisations"
+    return Result(
+        title=section.title,
+        note=section.note,
+        date=time.strftime("%Y-%m-%d", time.gmtime()),
+        cores=len(os.sched_getaffinity(0)),
+        machine=f"{cpu[1] if cpu else platform.machine()}, {platform.system()}",
+        python=f"{name}, built {'with' if optimised() else 'without'} optimisations",
+        peers=section.peers,
+        rows={row.name: row.cells for row in section.rows},
+        figures={name: value and float(f"{value:.5g}") for name, value in section.figures.items()},
+    )
 
 
 def optimised() -> bool:
@@ -69,55 +79,52 @@ def optimised() -> bool:
     return "--enable-optimizations" in configured or sys.base_prefix == "/usr"
 
 
-def _table(header: list[str], lines: list[list[str]]) -> str:
-    rule = ["---"] * len(header)
-    return "\n".join("| " + " | ".join(line) + " |" for line in [header, rule, *lines])
+def _conditions(result: Result) -> dict[str, list[str]]:
+    return {
+        "Date": [result["date"]],
+        "Machine": [f"{result['cores']} cores of {result['machine']}"],
+        "Python": [result["python"]],
+        "Peers": [f"{peer} {version}" for peer, version in result["peers"].items()],
+    }
 
 
-def markdown(section: Section) -> str:
-    """Return the section as Markdown. The columns are the union of the rows' cells."""
-    columns = list(dict.fromkeys(column for row in section.rows for column in row.cells))
-    lines = [[row.name, *(row.cells.get(column, "") for column in columns)] for row in section.rows]
-    aims = [
-        [
-            aim.name,
-            f"{aim.reached:.2f}",
-            f"{'≤' if aim.smaller_is_better else '≥'} {aim.aim:g}",
-            "met" if aim.met else "missed",
-        ]
-        for aim in section.aims
+def markdown(name: str, result: Result) -> str:
+    """Return a section as Markdown. The columns are the union of the rows' cells."""
+    rows = result["rows"]
+    columns = list(dict.fromkeys(column for cells in rows.values() for column in cells))
+    lines = [["", *columns], ["---"] * (len(columns) + 1)]
+    lines += [[row, *(cells.get(column, "") for column in columns)] for row, cells in rows.items()]
+    conditions = "; ".join(", ".join(texts) for texts in _conditions(result).values() if texts)
+    parts = [
+        f"## {result['title']}",
+        f"`make bench BENCH_ARGS={name}`: {conditions}.",
+        result["note"],
+        "\n".join("| " + " | ".join(line) + " |" for line in lines),
     ]
-    parts = [f"## {section.title}", _table(["", *columns], lines)]
-    if aims:
-        parts.append(_table(["aim", "reached", "wanted", ""], aims))
-    return "\n\n".join(parts) + "\n"
+    return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def _plot(sections: list[Section], path: Path) -> None:
-    import matplotlib as mpl
-
-    mpl.use("Agg")
-    from matplotlib import pyplot
-
-    aims = [aim for section in sections for aim in section.aims]
-    figure, axes = pyplot.subplots(figsize=(10, 0.4 * len(aims) + 1))
-    colours = ["tab:green" if aim.met else "tab:red" for aim in aims]
-    axes.barh([aim.name for aim in aims], [aim.share for aim in aims], color=colours)
-    axes.axvline(1.0, color="black", linewidth=1)
-    axes.set_xlabel("reached ÷ wanted (1 = the aim)")
-    axes.invert_yaxis()
-    figure.tight_layout()
-    figure.savefig(path, dpi=110)
-    pyplot.close(figure)
+def _head(results: Iterable[Result]) -> str:
+    """Return the title, and the conditions of all sections together."""
+    conditions = [_conditions(result) for result in results]
+    lines = [
+        "# Results",
+        "",
+        "`make bench` writes this page. Clients and servers share a machine.",
+        "",
+    ]
+    for kind in conditions[0]:
+        texts = {text for section in conditions for text in section[kind]}
+        lines.append(f"- {kind}: {'; '.join(sorted(texts, key=str.lower))}")
+    return "\n".join(lines) + "\n"
 
 
-def write(sections: list[Section]) -> None:
-    """Write results.md, results.json and results.png."""
-    RESULTS.mkdir(exist_ok=True)
-    machine = f"{interpreter()}, on {platform.machine()}, {platform.system()}"
-    text = f"# Results\n\nMade by `make bench` on {machine}.\n\n"
-    text += "\n".join(markdown(section) for section in sections)
-    (RESULTS / "results.md").write_text(text)
-    data = [asdict(section) for section in sections]
-    (RESULTS / "results.json").write_text(json.dumps(data, indent=1, ensure_ascii=False) + "\n")
-    _plot(sections, RESULTS / "results.png")
+def save(name: str, result: Result, order: Iterable[str], directory: Path = RESULTS) -> None:
+    """Replace one section in results.json and results.md. `order` names all sections."""
+    path = directory / "results.json"
+    saved = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
+    saved[name] = result
+    results = {section: saved[section] for section in order if section in saved}
+    path.write_text(json.dumps(results, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+    parts = [_head(results.values()), *(markdown(*section) for section in results.items())]
+    (directory / "results.md").write_text("\n".join(parts), encoding="utf-8")

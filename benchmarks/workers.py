@@ -24,7 +24,8 @@ from pathlib import Path
 import msgspec
 
 import kvstore
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions
+from benchmarks.report import Figures, Row, Section
 from benchmarks.store.load_run import LoadRun, record, run_load
 from benchmarks.store.our_cluster import Cluster, cpu_time
 from benchmarks.store.run import KEY, PROCEDURES, VALUE, build, ceiling_row
@@ -33,12 +34,10 @@ from kvstore.dev.cluster import free_ports
 from kvstore.service.in_process_calls import HEADER
 
 CLIENTS = (16, 100)
-ROUNDS = 7
-SECONDS = 2
+ROUNDS = 3
+SECONDS = 1
 WORKERS = "kvd --workers=2"
 ONE_PROCESS = "kvd"
-AIM = 1.3
-"""Target: the calls/s with two workers, divided by those of one process."""
 START_TIMEOUT = 10.0
 
 
@@ -50,7 +49,7 @@ def run(*, quick: bool) -> Section:
     rounds, seconds = (1, 1) if quick else (ROUNDS, SECONDS)
     directory = Path(tempfile.mkdtemp(prefix="bench-workers-", dir=Path.cwd()))
     rows: list[Row] = []
-    aims: list[Aim] = []
+    figures: Figures = {}
     try:
         build(directory)
         header = msgspec.structs.replace(HEADER, consistency=kv.KV_LEASE)
@@ -82,15 +81,25 @@ def run(*, quick: bool) -> Section:
                             f"{name}, {count} clients", runs, load_runs[ONE_PROCESS], cpu.get(name)
                         )
                     )
-                ratio = _ratio(load_runs[WORKERS], load_runs[ONE_PROCESS])
-                # "x" stands for "times as fast as".
-                aims.append(Aim(f"two workers x one process, {count} clients", ratio, AIM))
+                figures |= _figures(load_runs, count)
         for count in CLIENTS:
             ceiling = ceiling_row(directory, count, seconds)  # a row of the benchmark `store`
             rows.append(Row(ceiling.name, {"calls/s": ceiling.cells["ours, calls/s"]}))
     finally:
         shutil.rmtree(directory)
-    return Section("workers", "Hot gets over TCP, with workers", rows, aims)
+    peers = find_versions("memcached", "redis-server")
+    return Section("Hot gets over TCP, with workers", rows, figures, peers)
+
+
+def _figures(load_runs: dict[str, list[LoadRun]], clients: int) -> Figures:
+    """Return the rate of each server, and that of the workers divided by it."""
+    figures: Figures = {}
+    for name, runs in load_runs.items():
+        server = "two" if name == WORKERS else name
+        figures[f"{server}-rate.{clients}"] = statistics.median(run.rate for run in runs)
+        if name != WORKERS:
+            figures[f"{server}.{clients}"] = _ratio(load_runs[WORKERS], runs)
+    return figures
 
 
 def _load_kvd(

@@ -25,7 +25,7 @@ from typing import Any
 import kvstore
 from benchmarks.cache import hot
 from benchmarks.interleave import Timing, interleave
-from benchmarks.report import Aim, Row
+from benchmarks.report import Figures, Row
 from benchmarks.store.our_cluster import Cluster
 from kvstore.client._generated.store import CachedStore, Store
 from kvstore.client.local_cache import segment_location
@@ -141,20 +141,8 @@ PYLIBMC = "pylibmc over a Unix socket"
 REDIS_PY = "redis-py over a Unix socket"
 RESP = "redis by a bare Unix socket"
 
-AIMS = (
-    (MEMO, REDIS_PY, 100.0),
-    (MEMO, PYLIBMC, 18.0),
-    (NO_MEMO, REDIS_PY, 30.0),
-    (NO_MEMO, PYLIBMC, 6.0),
-    (NO_MEMO, RPC, 7.0),
-)
-"""Our way to get a key, the way to compare it with, and how many times as fast ours should be."""
 
-DICT_AIM = 9.0
-"""A hit with the memo may take this many times as long as `dict.get`."""
-
-
-def run(directory: Path, *, quick: bool) -> tuple[list[Row], list[Aim]]:
+def run(directory: Path, *, quick: bool) -> tuple[list[Row], Figures]:
     """Measure all ways in turn. `directory` is for the node's data."""
     # The path of a socket must be short, and that of the project may not be.
     with tempfile.TemporaryDirectory() as sockets, ExitStack() as stack:
@@ -174,18 +162,13 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], list[Aim]]:
         }
     rows = [_row(name, timing, timings, fallbacks) for name, timing in timings.items()]
     rows += [Row(name, {"ns": f"skipped: {reason}"}) for name, reason in skipped.items()]
-    aims = [
-        Aim(
-            f"cache: {other_way} ÷ {own_way}",
-            timings[own_way].times_faster_than(timings[other_way]),
-            aim,
-        )
-        for own_way, other_way, aim in AIMS
-        if other_way in timings
-    ]
-    dict_ratio = timings[DICT].times_faster_than(timings[MEMO])
-    aims.append(Aim(f"cache: {MEMO} ÷ {DICT}", dict_ratio, DICT_AIM, smaller_is_better=True))
-    return rows, aims
+    figures: Figures = {}
+    for read, own_way in (("again", MEMO), ("first", NO_MEMO), ("call", RPC)):
+        figures[f"us.{read}"] = timings[own_way].median * 1e6
+        for peer, other_way in (("redis", REDIS_PY), ("memcached", PYLIBMC)):
+            if other_way in timings:
+                figures[f"{peer}.{read}"] = timings[own_way].times_faster_than(timings[other_way])
+    return rows, figures
 
 
 def _open_stores(stack: ExitStack, directory: Path, sockets: Path) -> dict[str, Store]:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import kvstore
 from benchmarks.cache import hot
 from benchmarks.cache.worker import Worker
-from benchmarks.report import Aim, Row
+from benchmarks.report import Row
 from benchmarks.store.load_run import record, run_load
 from benchmarks.store.our_cluster import Cluster, Cpu
 from benchmarks.store.run import PROCEDURES, build
@@ -31,13 +31,11 @@ from kvstore.service.in_process_calls import HEADER
 KEYS = 1000
 PAUSE = 0.01
 """Seconds between two reads of a key. This is often enough for up to 50 puts of it per second."""
-ROUNDS = 5
+ROUNDS = 3
 SECONDS = 1
 CLIENTS = 100
 PUTS_PER_HOT_KEY = 10
 """In the mixed load, one in this many puts changes a hot key."""
-MAX_LOSS = 10.0
-"""Maximum loss of puts per second due to publishing, in percent."""
 
 
 class _Puts(NamedTuple):
@@ -47,11 +45,10 @@ class _Puts(NamedTuple):
     cpu: float
 
 
-def run(directory: Path, *, quick: bool) -> tuple[list[Row], list[Aim]]:
+def run(directory: Path, *, quick: bool) -> list[Row]:
     """Measure both nodes in turn. `directory` is for their data. Needs gcc."""
     rounds = 1 if quick else ROUNDS
     rows: list[Row] = []
-    aims: list[Aim] = []
     build(directory)
     loads = _loads(quick=quick)
     for kind, keys in loads.items():
@@ -82,15 +79,17 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], list[Aim]]:
                 uncached_runs.append(_measure_puts(directory, without_cache, kind))
             name = f"puts of {kind} keys"
             puts = sum(run.rate * SECONDS for run in cached_runs)
+            pairs = zip(cached_runs, uncached_runs, strict=True)
+            ratio = statistics.median(a.rate / b.rate for a, b in pairs)
+            comparison = {
+                "published, % of puts": f"{100 * published / puts:.0f}",
+                "÷ --cache-size=0": f"{ratio:.2f}",
+            }
             rows += [
-                _row(name, cached_runs, published / puts),
-                _row(f"{name}, --cache-size=0", uncached_runs),
+                Row(name, _cells(cached_runs) | comparison),
+                Row(f"{name}, --cache-size=0", _cells(uncached_runs)),
             ]
-            pairs = list(zip(cached_runs, uncached_runs, strict=True))
-            loss = 100 * (1 - statistics.median(a.rate / b.rate for a, b in pairs))
-            aim_name = f"cache: % lost, {name}"
-            aims.append(Aim(aim_name, loss, MAX_LOSS, smaller_is_better=True))
-    return rows, aims
+    return rows
 
 
 def _loads(*, quick: bool) -> dict[str, list[bytes]]:
@@ -125,11 +124,8 @@ def _published_changes(inspector: SegmentInspector) -> int:
     return inspector.counters()["updates"]
 
 
-def _row(name: str, puts: list[_Puts], published: float | None = None) -> Row:
-    cells = {
+def _cells(puts: list[_Puts]) -> dict[str, str]:
+    return {
         "puts/s": f"{statistics.median(put.rate for put in puts):,.0f}",
         "us of the node's CPU a put": f"{statistics.median(put.cpu for put in puts):.1f}",
     }
-    if published is not None:
-        cells["published, % of puts"] = f"{100 * published:.0f}"
-    return Row(name, cells)

@@ -9,7 +9,7 @@ from pathlib import Path
 import kvstore
 from benchmarks.cache import hot
 from benchmarks.cache.worker import Worker, WorkResult
-from benchmarks.report import Aim, Row
+from benchmarks.report import Row
 from benchmarks.store.our_cluster import Cluster
 
 KEYS = 1000
@@ -17,7 +17,7 @@ CHANGES = 1000
 """Changes per second."""
 PAUSE = 0.01
 """Seconds between the writer's turns. It changes ten keys in each turn."""
-ROUNDS = 7
+ROUNDS = 5
 SECONDS = 0.5
 
 ONE, TWO, BUSY = "one reader", "two readers", f"two readers, {CHANGES:,} changes/s"
@@ -34,7 +34,7 @@ class _Round:
         self.changes = writer.rate if writer else 0.0
 
 
-def run(directory: Path, *, quick: bool) -> tuple[list[Row], list[Aim]]:
+def run(directory: Path, *, quick: bool) -> list[Row]:
     """Measure all cases in turn. `directory` is for the node's data."""
     rounds, seconds = (1, 0.1) if quick else (ROUNDS, SECONDS)
     rounds_by_case: dict[str, list[_Round]] = {ONE: [], TWO: [], BUSY: []}
@@ -52,15 +52,7 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], list[Aim]]:
             rounds_by_case[ONE].append(_run_round(readers[number % 2 :][:1], None, seconds))
             rounds_by_case[TWO].append(_run_round(readers, None, seconds))
             rounds_by_case[BUSY].append(_run_round(readers, writer, seconds))
-    aims = [
-        Aim("cache: two readers ÷ one", _ratio(rounds_by_case[TWO], rounds_by_case[ONE]), 1.8),
-        Aim(
-            "cache: two readers beside a writer ÷ without",
-            _ratio(rounds_by_case[BUSY], rounds_by_case[TWO]),
-            0.8,
-        ),
-    ]
-    return [_row(name, results) for name, results in rounds_by_case.items()], aims
+    return [_row(name, results, rounds_by_case[ONE]) for name, results in rounds_by_case.items()]
 
 
 def _run_round(readers: list[Worker], writer: Worker | None, seconds: float) -> _Round:
@@ -71,9 +63,10 @@ def _run_round(readers: list[Worker], writer: Worker | None, seconds: float) -> 
     return _Round(results[: len(readers)], results[-1] if writer else None)
 
 
-def _row(name: str, rounds: list[_Round]) -> Row:
+def _row(name: str, rounds: list[_Round], baseline: list[_Round]) -> Row:
     cells = {
         "gets/s": f"{statistics.median(result.rate for result in rounds):,.0f}",
+        "÷ one reader": f"{_ratio(rounds, baseline):.2f}",
         "ns of CPU a get": f"{statistics.median(result.cpu for result in rounds):,.0f}",
         "asked of the node": f"{statistics.median(result.fallbacks for result in rounds):,.0f}",
     }

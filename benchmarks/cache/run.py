@@ -7,22 +7,21 @@ import tempfile
 from pathlib import Path
 
 from benchmarks.cache import hits, publishing, readers
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions
+from benchmarks.report import Section
 
 
 def run(*, quick: bool) -> Section:
     """Run all three parts. Needs gcc and taskset, and skips peers that are not installed."""
-    rows: list[Row] = []
-    aims: list[Aim] = []
     # In the current directory and not in /tmp, which may be in memory.
     directory = Path(tempfile.mkdtemp(prefix="bench-cache-", dir=Path.cwd()))
     try:
-        for part in (hits, readers, publishing):
-            part_directory = directory / part.__name__.rpartition(".")[2]
-            part_directory.mkdir()
-            more_rows, more_aims = part.run(part_directory, quick=quick)
-            rows += more_rows
-            aims += more_aims
+        for part in ("hits", "readers", "publishing"):
+            (directory / part).mkdir()
+        rows, figures = hits.run(directory / "hits", quick=quick)
+        rows += readers.run(directory / "readers", quick=quick)
+        rows += publishing.run(directory / "publishing", quick=quick)
     finally:
         shutil.rmtree(directory)
-    return Section("cache", "Hot keys in shared memory, 256-byte values", rows, aims)
+    peers = find_versions("redis-server", "redis", "hiredis", "memcached", "pylibmc")
+    return Section("Hot keys in shared memory, 256-byte values", rows, figures, peers)

@@ -16,11 +16,12 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions, require_programs
+from benchmarks.report import Figures, Row, Section
 
 PROJECT = Path(__file__).resolve().parents[2]
 SERVER_SOURCES = ("direct_server.c", "calc_services.c", "calc_service.c", "endpoint.h")
-ROUNDS = 7
+ROUNDS = 5
 CORE = str((os.cpu_count() or 1) - 1)
 PIN_COMMAND = ("taskset", "-c", CORE)
 PYTHON = (*PIN_COMMAND, sys.executable, "-m")
@@ -73,7 +74,7 @@ def _loads(directory: Path, stack: ExitStack, scale: float) -> list[Load]:
     """Start all servers, and return the loads for them. `scale` multiplies the number of calls."""
     # The numbers of calls for each kind of load, at least one for each of 64 concurrent clients.
     single, batched, concurrent, slow = (
-        max(64, round(n * scale)) for n in (20000, 64000, 30000, 1536)
+        max(64, round(n * scale)) for n in (10000, 32000, 16000, 768)
     )
     paths = {name: str(directory / f"{name}.sock") for name in ("c", "threaded", "asyncio")}
     # The C server's first argument is the size of libtirpc's buffers, and 0 stands for the default.
@@ -118,29 +119,22 @@ def _loads(directory: Path, stack: ExitStack, scale: float) -> list[Load]:
     return loads
 
 
-# name of the ratio → our load, the load to compare it with, the ratio of their rates to reach
-AIMS = {
-    "calls: our client and server ÷ C and C": (
-        "our client → our threads, tcp", "C client → C, tcp", 0.55,
+# name of the figure → our load, and the load to compare it with
+RATIOS = {
+    "c": ("our client → our threads, tcp", "C client → C, tcp"),
+    "grpcio": ("our client → our threads, tcp", "grpcio → grpcio"),
+    "c-client": ("C client → our threads, tcp", "C client → C, tcp"),
+    "c-pipeline": ("32 deep → our asyncio", "32 deep → C"),
+    "c-connections": ("64 connections → our asyncio", "64 connections → C"),
+    "grpc-aio": (
+        "our asyncio client, 64 together → our asyncio",
+        "grpc.aio, 64 together → grpc.aio",
     ),
-    "calls: our client and server ÷ grpcio": (
-        "our client → our threads, tcp", "grpcio → grpcio", 20,
-    ),
-    "calls: C client, our server ÷ C server": (
-        "C client → our threads, tcp", "C client → C, tcp", 0.85,
-    ),
-    "calls: 32 deep, our server ÷ C server": ("32 deep → our asyncio", "32 deep → C", 1.0),
-    "calls: 64 connections, our server ÷ C server": (
-        "64 connections → our asyncio", "64 connections → C", 0.6,
-    ),
-    "calls: 64 together, ours ÷ grpc.aio": (
-        "our asyncio client, 64 together → our asyncio", "grpc.aio, 64 together → grpc.aio", 20,
-    ),
-}  # fmt: skip
+}
 
 
 def run(*, quick: bool) -> Section:
-    """Run all loads in turn. Takes about half a minute."""
+    """Run all loads in turn."""
     with tempfile.TemporaryDirectory() as scratch, ExitStack() as stack:
         directory = Path(scratch)
         build(directory)
@@ -151,15 +145,18 @@ def run(*, quick: bool) -> Section:
                 rates[load.name].append(load.rate())
     medians = {name: statistics.median(values) for name, values in rates.items()}
     rows = [Row(name, {"calls/s": f"{median:,.0f}"}) for name, median in medians.items()]
-    aims = []
-    for name, (own_load, other_load, aim) in AIMS.items():
+    figures: Figures = {}
+    for name, (own_load, other_load) in RATIOS.items():
         ratios = [a / b for a, b in zip(rates[own_load], rates[other_load], strict=True)]
-        aims.append(Aim(name, statistics.median(ratios), aim))
-    return Section("calls", f"Calls per second, medians of {ROUNDS} rounds, one core", rows, aims)
+        figures[name] = statistics.median(ratios)
+        rows.append(Row(f"({own_load}) ÷ ({other_load})", {"ratio": f"{figures[name]:.2f}"}))
+    title = f"Calls per second, medians of {ROUNDS} rounds, one core"
+    return Section(title, rows, figures, find_versions("rpcgen", "grpcio"))
 
 
 def build(directory: Path) -> None:
     """Build `server` and `load` in `directory`. Needs rpcgen, gcc and libtirpc's headers."""
+    require_programs("rpcgen", "gcc")
     for source in SERVER_SOURCES:
         shutil.copy(PROJECT / "tests" / "interop" / "c" / source, directory)
     shutil.copy(Path(__file__).parent / "c" / "load.c", directory)

@@ -9,14 +9,15 @@ from collections.abc import Callable
 from benchmarks.codec import ours, protobuf_peer, xdrlib_peer
 from benchmarks.codec.samples import SAMPLES
 from benchmarks.interleave import Timing, interleave
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions
+from benchmarks.report import Figures, Row, Section
 
-# name of the ratio → aim for the geometric mean, and for the lowest ratio (0: no aim)
-AIMS = {
-    "encode, x xdrlib3": (8.0, 1.8),
-    "decode, x xdrlib3": (5.0, 1.8),
-    "build + encode, x protobuf-upb": (1.4, 0.0),
-    "decode + read, x protobuf-upb": (1.5, 1.2),
+# name of the figure → column of the ratio
+RATIOS = {
+    "xdrlib3.encode": "encode, x xdrlib3",
+    "xdrlib3.decode": "decode, x xdrlib3",
+    "protobuf.encode": "build + encode, x protobuf-upb",
+    "protobuf.decode": "decode + read, x protobuf-upb",
 }
 
 
@@ -61,12 +62,12 @@ def _ratios(timings: dict[str, Timing]) -> dict[str, float]:
     )
     return {
         ratio_name: timings[own].times_faster_than(timings[other])
-        for ratio_name, (own, other) in zip(AIMS, pairs, strict=True)
+        for ratio_name, (own, other) in zip(RATIOS.values(), pairs, strict=True)
     }
 
 
 def run(*, quick: bool) -> Section:
-    """Measure all messages. Takes about a minute."""
+    """Measure all messages."""
     assert protobuf_peer.IMPLEMENTATION == "upb"
     rows: list[Row] = []
     by_message: dict[str, dict[str, float]] = {}
@@ -77,11 +78,13 @@ def run(*, quick: bool) -> Section:
             operation: f"{timing.median * 1e6:.2f} µs" for operation, timing in timings.items()
         }
         rows.append(Row(name, {**cells, **{k: f"{v:.2f}" for k, v in by_message[name].items()}}))
-    aims: list[Aim] = []
-    for ratio_name, (mean_aim, lowest_aim) in AIMS.items():
-        values = [ratios[ratio_name] for ratios in by_message.values()]
-        mean = statistics.geometric_mean(values)
-        aims.append(Aim(f"codec: {ratio_name}, geometric mean", mean, mean_aim))
-        if lowest_aim:
-            aims.append(Aim(f"codec: {ratio_name}, lowest", min(values), lowest_aim))
-    return Section("codec", "Six messages, seconds per operation and ratios", rows, aims)
+    figures: Figures = {}
+    means = {}
+    for figure, column in RATIOS.items():
+        values = [ratios[column] for ratios in by_message.values()]
+        figures[figure] = statistics.geometric_mean(values)
+        figures[f"{figure}-lowest"] = min(values)
+        means[column] = f"{figures[figure]:.2f}"
+    rows.append(Row("geometric mean", means))
+    title = "Six messages, seconds per operation and ratios"
+    return Section(title, rows, figures, find_versions("xdrlib3", "protobuf"))

@@ -6,13 +6,13 @@ A peer is another library with an object for the same purpose.
 from __future__ import annotations
 
 import importlib.util
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing.sharedctypes import RawArray
 
 from benchmarks.interleave import Timing
-from benchmarks.report import Aim, Row
+from benchmarks.report import Row
 from ipc_suite.cli.child_processes import run_processes
 
 WALL = "wall"
@@ -22,7 +22,7 @@ CPU = "CPU"
 
 @dataclass(frozen=True)
 class Comparison:
-    """Our time for some work and a peer's, with the ratio that we aim for.
+    """Our time for some work and a peer's.
 
     `peer_timing` is None if the peer is not installed.
     """
@@ -32,36 +32,33 @@ class Comparison:
     clock: str
     own_timing: Timing
     peer_timing: Timing | None
-    aim: float
+
+    @property
+    def name(self) -> str:
+        """The name of the row."""
+        return f"{self.operation} / {self.peer}"
+
+    @property
+    def ratio(self) -> float | None:
+        """Our speed as a multiple of the peer's, or None if the peer is missing."""
+        return self.own_timing.times_faster_than(self.peer_timing) if self.peer_timing else None
 
     @property
     def row(self) -> Row:
-        """The row with both times, or with the reason why one is missing."""
+        """The row with both times and their ratio, or with the reason why one is missing."""
         missing = f"n/a: needs {self.peer}; install the extra 'bench'"
         peer_timing = _duration(self.peer_timing) if self.peer_timing else missing
         cells = {"ours": _duration(self.own_timing), "theirs": peer_timing, "clock": self.clock}
-        return Row(self._name, cells)
-
-    @property
-    def aims(self) -> list[Aim]:
-        """The ratio and its aim, unless the peer is missing."""
-        if self.peer_timing is None:
-            return []
-        return [Aim(self._name, self.own_timing.times_faster_than(self.peer_timing), self.aim)]
-
-    @property
-    def _name(self) -> str:
-        return f"{self.operation} / {self.peer}"
+        if self.ratio is not None:
+            cells["theirs ÷ ours"] = f"{self.ratio:.2f}"
+        return Row(self.name, cells)
 
 
 def compare(
-    operation: str, clock: str, times: dict[str, Timing], aims: dict[str, float]
+    operation: str, clock: str, times: dict[str, Timing], peers: Iterable[str]
 ) -> list[Comparison]:
-    """Compare `times["ours"]` with the time of each peer. `aims` has the ratios to reach."""
-    return [
-        Comparison(operation, peer, clock, times["ours"], times.get(peer), aim)
-        for peer, aim in aims.items()
-    ]
+    """Compare `times["ours"]` with the time of each peer."""
+    return [Comparison(operation, peer, clock, times["ours"], times.get(peer)) for peer in peers]
 
 
 def is_installed(module: str) -> bool:

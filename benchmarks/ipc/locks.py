@@ -69,7 +69,7 @@ def mutex(own_mutex: Mutex, directory: Path, *, quick: bool) -> list[Comparison]
         quick=quick,
         clock=time.process_time,
     )
-    return compare(f"mutex, {LOCK_COUNT} times", CPU, times, {"fasteners": 40, "filelock": 150})
+    return compare(f"mutex, {LOCK_COUNT} times", CPU, times, ["fasteners", "filelock"])
 
 
 def condition(own_condition: Condition, *, quick: bool) -> list[Comparison]:
@@ -101,7 +101,7 @@ def condition(own_condition: Condition, *, quick: bool) -> list[Comparison]:
         },
         quick=quick,
     )
-    return compare(f"condition, {PROCESSES} processes", CPU, times, {peer: 1.5})
+    return compare(f"condition, {PROCESSES} processes", CPU, times, [peer])
 
 
 def barrier(name: str, *, quick: bool) -> list[Comparison]:
@@ -123,4 +123,4 @@ def barrier(name: str, *, quick: bool) -> list[Comparison]:
         },
         quick=quick,
     )
-    return compare(f"barrier, {PROCESSES} processes", CPU, times, {peer: 2})
+    return compare(f"barrier, {PROCESSES} processes", CPU, times, [peer])

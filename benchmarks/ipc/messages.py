@@ -26,8 +26,8 @@ SIZE = 64
 BUFFER = 1 << 20
 """Bytes of the buffer of a ring or queue."""
 SOCKET = "Unix stream socket"
-PAUSES = {"back to back": (0.0, 1.8), "200 µs between calls": (200e-6, 1.2)}
-"""Seconds between calls, and the aim for the ratio."""
+PAUSES = {"back to back": 0.0, "200 µs between calls": 200e-6}
+"""Seconds between calls."""
 
 
 def run(name: str, *, quick: bool) -> list[Comparison]:
@@ -73,8 +73,8 @@ def one_way(name: str, *, quick: bool) -> list[Comparison]:
     times = take_turns(
         {peer: partial(measure, create) for peer, create in connections.items()}, quick=quick
     )
-    aims = {SOCKET: 3.5, "multiprocessing.Queue": 10, "faster-fifo": 6}
-    return compare(f"ring, {SIZE}-byte messages", CPU, times, aims)
+    peers = [SOCKET, "multiprocessing.Queue", "faster-fifo"]
+    return compare(f"ring, {SIZE}-byte messages", CPU, times, peers)
 
 
 def both_ways(name: str, *, quick: bool) -> list[Comparison]:
@@ -94,7 +94,7 @@ def both_ways(name: str, *, quick: bool) -> list[Comparison]:
         },
         quick=quick,
     )
-    return compare("two rings, request and reply", WALL, times, {SOCKET: 4})
+    return compare("two rings, request and reply", WALL, times, [SOCKET])
 
 
 def rpc(*, quick: bool) -> list[Comparison]:
@@ -119,12 +119,12 @@ def rpc(*, quick: bool) -> list[Comparison]:
         return statistics.median(durations)
 
     comparisons = []
-    for name, (pause, aim) in PAUSES.items():
+    for name, pause in PAUSES.items():
         times = take_turns(
             {"ours": partial(measure, "shm", pause), SOCKET: partial(measure, "unix", pause)},
             quick=quick,
         )
-        comparisons += compare(f"RPC over the ring, {name}", WALL, times, {SOCKET: aim})
+        comparisons += compare(f"RPC over the ring, {name}", WALL, times, [SOCKET])
     return comparisons
 
 

@@ -14,13 +14,24 @@ from PIL import Image
 from benchmarks.interleave import Timing
 from benchmarks.ipc import locks, messages, storage
 from benchmarks.ipc.comparison import WALL, Comparison, is_installed
+from benchmarks.peers import find_versions
 from benchmarks.report import Section
 from ipc_suite.cli.child_processes import unique_name
 from ipc_suite.named_object import clean
 
+# name of the figure → its row
+FIGURES = {
+    "ring.socket": "ring, 64-byte messages / Unix stream socket",
+    "ring.queue": "ring, 64-byte messages / multiprocessing.Queue",
+    "mutex.fasteners": "mutex, 100 times / fasteners",
+    "mutex.filelock": "mutex, 100 times / filelock",
+    "database.sqlite": "mapped database, 1,000 gets / sqlite, WAL",
+    "database.lmdb": "mapped database, 1,000 gets / lmdb",
+}
+
 
 def run(*, quick: bool) -> Section:
-    """Run all comparisons. Takes about a minute, and needs two idle cores."""
+    """Run all comparisons. Needs two idle cores."""
     name = unique_name("bench-ipc")
     try:
         # In memory, so that the disk does not matter.
@@ -38,13 +49,15 @@ def run(*, quick: bool) -> Section:
     finally:
         clean(f"{name}*")
     rows = [comparison.row for comparison in comparisons]
-    aims = [aim for comparison in comparisons for aim in comparison.aims]
-    return Section("ipc", "Processes of one host, ipc_suite beside its peers", rows, aims)
+    ratios = {comparison.name: comparison.ratio for comparison in comparisons}
+    figures = {figure: ratios[row] for figure, row in FIGURES.items()}
+    peers = find_versions("faster-fifo", "fasteners", "filelock", "lmdb")
+    return Section("Processes of one host, ipc_suite beside its peers", rows, figures, peers)
 
 
 def blur(directory: Path, *, quick: bool) -> Comparison:
     """Blur a picture with two processes, and with one."""
-    side = 256 if quick else 4096
+    side = 256 if quick else 2048
     source = directory / "noise.bmp"
     Image.frombytes("RGB", (side, side), os.urandom(3 * side * side)).save(source)
     program = Path(sys.executable).with_name("ipc_suite")
@@ -55,4 +68,4 @@ def blur(directory: Path, *, quick: bool) -> Comparison:
         Timing(tuple(report[key] for report in reports))
         for key in ("seconds_together", "seconds_alone")
     )
-    return Comparison("blur, 2 workers", "1 worker", WALL, parallel, sequential, aim=1.6)
+    return Comparison("blur, 2 workers", "1 worker", WALL, parallel, sequential)

@@ -17,41 +17,33 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions, require_programs
+from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd
 from benchmarks.store.load_run import LoadRun, run_load
 from benchmarks.store.run import build
 from kvstore.dev.cluster import free_ports
 
-ROUNDS: Final = 7
-SECONDS: Final = 2
+ROUNDS: Final = 3
+SECONDS: Final = 1
 
 
 class Load(NamedTuple):
-    """A request to kvd, the corresponding call to etcd, and the number of clients.
-
-    `aim` is the ratio of their rates to reach, or 0 for none.
-    """
+    """A kind of request, and the number of clients."""
 
     request: str
-    direct: str
     clients: int
-    aim: float
 
 
-LOADS: Final = (
-    Load("put", "put", 1, 0.8),
-    Load("put", "put", 100, 0.8),
-    Load("get", "get", 1, 0.0),
-    Load("get", "get", 100, 3.0),
-)
-"""The ratio 0.8 lets a put through kvd take a quarter longer than one directly to etcd."""
+LOADS: Final = (Load("put", 1), Load("put", 100), Load("get", 1), Load("get", 100))
 
 
 def run(*, quick: bool) -> Section:
-    """Run all loads. Needs gcc, etcd-server and etcd-client."""
+    """Run all loads."""
+    require_programs("etcd", "etcdctl")
     rounds, seconds = (1, 1) if quick else (ROUNDS, SECONDS)
-    rows, aims = [], []
+    rows = []
+    figures: Figures = {}
     directory = Path(tempfile.mkdtemp(prefix="bench-etcd-", dir=Path.cwd()))
     try:
         build(directory)
@@ -67,11 +59,11 @@ def run(*, quick: bool) -> Section:
                 ratio = statistics.median(kvd.rate / direct.rate for kvd, direct in pairs)
                 name = f"{load.request}, {load.clients} clients"
                 rows.append(_row(name, pairs, ratio))
-                if load.aim:  # "x" stands for "times as fast as"
-                    aims.append(Aim(f"{name} x a direct {load.direct}", ratio, load.aim))
+                figures[f"{load.request}.{load.clients}"] = ratio
     finally:
         shutil.rmtree(directory)
-    return Section("etcd", "kvd on etcd beside a direct client", rows, aims)
+    peers = find_versions("etcd", "pyqwest")
+    return Section("kvd on etcd beside a direct client", rows, figures, peers)
 
 
 @contextmanager
@@ -97,7 +89,7 @@ def _load_kvd(directory: Path, port: int, load: Load, seconds: int) -> LoadRun:
 
 def _load_etcd(port: int, load: Load, seconds: int) -> LoadRun:
     program = [sys.executable, "-m", "benchmarks.on_etcd.direct"]
-    words = [str(port), load.direct, str(load.clients), str(seconds)]
+    words = [str(port), load.request, str(load.clients), str(seconds)]
     process = subprocess.run(
         [*program, *words], check=True, capture_output=True, text=True, timeout=seconds + 30
     )

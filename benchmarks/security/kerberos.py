@@ -12,12 +12,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.calls.run import PYTHON, Load, server
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import require_module, require_programs
+from benchmarks.report import Figures, Row, Section
 
-ROUNDS = 7
+ROUNDS = 5
 REALM = Path(__file__).resolve().parents[2] / "docs/rpc/realm.sh"
-AIMS = {"krb5": 0.5, "krb5i": 0.4, "krb5p": 0.35}
-"""Ratios to the rate of plain calls to reach, by the kind of protection."""
+PROTECTIONS = ("krb5", "krb5i", "krb5p")
 
 
 @contextmanager
@@ -39,28 +39,24 @@ def _realm(directory: str) -> Iterator[None]:
 
 
 def run(*, quick: bool) -> Section:
-    """Run all loads in turn. Takes about 20 seconds."""
+    """Run all loads in turn."""
+    require_programs("kinit")
+    require_module("gssapi", "run: pip install gssapi")
     calls = 64 if quick else 5000
     with tempfile.TemporaryDirectory() as directory, _realm(directory):
         command = (*PYTHON, "benchmarks.calls.our_server", "threaded", f"{directory}/socket")
         with server(*command) as ports:
             load = (*PYTHON, "benchmarks.calls.our_load", "call", f"tcp://127.0.0.1:{ports['tcp']}")
             loads = [Load("plain", (*load, str(calls)), calls)]
-            loads += [Load(name, (*load, str(calls), name), calls) for name in AIMS]
+            loads += [Load(name, (*load, str(calls), name), calls) for name in PROTECTIONS]
             rounds = [
                 {load.name: load.rate() for load in loads} for _ in range(1 if quick else ROUNDS)
             ]
-    rows = [
-        Row(name, {"calls/s": f"{statistics.median(rates[name] for rates in rounds):,.0f}"})
-        for name in ("plain", *AIMS)
-    ]
-    aims = [
-        Aim(
-            f"{name} ÷ plain",
-            statistics.median(rates[name] / rates["plain"] for rates in rounds),
-            aim,
-        )
-        for name, aim in AIMS.items()
-    ]
+    rows = []
+    figures: Figures = {}
+    for name in ("plain", *PROTECTIONS):
+        rate = statistics.median(rates[name] for rates in rounds)
+        figures[name] = statistics.median(rates[name] / rates["plain"] for rates in rounds)
+        rows.append(Row(name, {"calls/s": f"{rate:,.0f}", "÷ plain": f"{figures[name]:.2f}"}))
     title = f"Calls with Kerberos, medians of {ROUNDS} rounds, client and server on one core"
-    return Section("kerberos", title, rows, aims)
+    return Section(title, rows, figures)

@@ -12,10 +12,10 @@ from itertools import product
 from pathlib import Path
 
 from benchmarks.calls.run import PIN_COMMAND
-from benchmarks.report import Aim, Row, Section
+from benchmarks.report import Figures, Row, Section
 from benchmarks.security.store import compare_stores
 
-ROUNDS = 7
+ROUNDS = 5
 PYTHON = (*PIN_COMMAND, sys.executable, "-m")
 PEER = (*PYTHON, "benchmarks.security.peer")
 OPENSSL_ALONE = (*PYTHON, "benchmarks.security.openssl_alone")
@@ -26,8 +26,8 @@ CALLERS = {
 }
 """The kind of server and the mode of the client, as arguments of `peer`."""
 
-SIZES = {"16 B": (16, 16_000, 0.7), "64 KiB": (1 << 16, 3_200, 0.5)}
-"""Bytes of a message in each direction, calls per round, and the aim for TLS relative to plain."""
+SIZES = {"16 B": (16, 8_000), "64 KiB": (1 << 16, 1_600)}
+"""Bytes of a message in each direction, and calls per round."""
 
 
 def _certificate(directory: Path) -> tuple[str, str]:
@@ -61,7 +61,7 @@ def _ratio(rates: list[float], other_rates: list[float]) -> float:
 
 
 def run(*, quick: bool) -> Section:
-    """Run all loads in turn. Takes about a minute and a half."""
+    """Run all loads in turn."""
     rates: dict[tuple[str, str, bool], list[float]] = {}
     openssl_rates: list[float] = []
     with tempfile.TemporaryDirectory() as scratch, ExitStack() as stack:
@@ -75,16 +75,16 @@ def run(*, quick: bool) -> Section:
         openssl = stack.enter_context(_server(*OPENSSL_ALONE, "serve", cert, key))
         for _ in range(1 if quick else ROUNDS):
             for caller, message, tls in product(CALLERS, SIZES, (False, True)):
-                (kind, mode), (size, calls, _) = CALLERS[caller], SIZES[message]
+                (kind, mode), (size, calls) = CALLERS[caller], SIZES[message]
                 count = 64 if quick else calls
                 ca = cert if tls else "-"
                 rate = _rate((*PEER, mode), servers[kind, tls], ca, size, count)
                 rates.setdefault((caller, message, tls), []).append(rate)
-            size, calls, _ = SIZES["16 B"]
+            size, calls = SIZES["16 B"]
             count = 64 if quick else calls
             openssl_rates.append(_rate((*OPENSSL_ALONE, "call"), openssl, cert, size, count))
-    rows, aims = [], []
-    for caller, (message, (_, _, aim)) in product(CALLERS, SIZES.items()):
+    rows = []
+    for caller, message in product(CALLERS, SIZES):
         plain, encrypted = (rates[caller, message, tls] for tls in (False, True))
         ratio = _ratio(encrypted, plain)
         cells = {
@@ -93,15 +93,16 @@ def run(*, quick: bool) -> Section:
             "TLS ÷ plain": f"{ratio:.2f}",
         }
         rows.append(Row(f"{message}, {caller}", cells))
-        aims.append(Aim(f"TLS ÷ plain: {message}, {caller}", ratio, aim))
     plain = rates["one after another", "16 B", False]
     cells = {
         "TLS calls/s": f"{statistics.median(openssl_rates):,.0f}",
         "TLS ÷ plain": f"{_ratio(openssl_rates, plain):.2f}",
     }
     rows.append(Row("16 B, one after another, OpenSSL alone", cells))
-    store_row, store_aim = compare_stores(quick=quick)
-    rows.append(store_row)
-    aims.append(store_aim)
+    rows.append(compare_stores(quick=quick))
+    figures: Figures = {
+        "tls": _ratio(rates["one after another", "16 B", True], plain),
+        "openssl": _ratio(openssl_rates, plain),
+    }
     title = f"Calls with TLS 1.3, medians of {ROUNDS} rounds, client and server on one core"
-    return Section("security", title, rows, aims)
+    return Section(title, rows, figures)

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.report import Aim, Row
+from benchmarks.report import Row
 from benchmarks.store.our_cluster import Cluster
 from kvstore._generated import kv
 from kvstore.service.in_process_calls import HEADER
 from rpcgen_py import connect_async
 from rpcgen_py.runtime.transport.connection import AsyncConnection
 
-ROUNDS = 21
+ROUNDS = 7
 SECONDS = 1.0
 CLIENTS = 100
 
@@ -29,8 +29,8 @@ PUT = kv.kv_put_args(
 Clients = Sequence[AsyncConnection]
 
 
-def compare_stores(*, quick: bool) -> tuple[Row, Aim]:
-    """Measure both clusters in turn. Takes about a minute."""
+def compare_stores(*, quick: bool) -> Row:
+    """Measure both clusters in turn."""
     with tempfile.TemporaryDirectory() as scratch:
         directory = Path(scratch)
         with (
@@ -40,9 +40,9 @@ def compare_stores(*, quick: bool) -> tuple[Row, Aim]:
             rates = uvloop.run(_rates(plain, encrypted, 1 if quick else ROUNDS))
     name = f"puts of three nodes, {CLIENTS} clients"
     medians = [f"{statistics.median(values):,.0f}" for values in zip(*rates, strict=True)]
-    row = Row(name, dict(zip(("plain calls/s", "TLS calls/s"), medians, strict=True)))
+    cells = dict(zip(("plain calls/s", "TLS calls/s"), medians, strict=True))
     ratio = statistics.median(encrypted / plain for plain, encrypted in rates)
-    return row, Aim(f"TLS ÷ plain: {name}", ratio, 0.8)
+    return Row(name, cells | {"TLS ÷ plain": f"{ratio:.2f}"})
 
 
 async def _rates(plain: Cluster, encrypted: Cluster, rounds: int) -> list[tuple[float, float]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import time
@@ -15,6 +16,7 @@ from kvstore.dev.cluster import free_ports
 
 ELECTION_TIMEOUT = 20.0
 JOIN_TIMEOUT = 100.0
+ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "PATH": os.environ["PATH"]}
 
 
 class Etcd:
@@ -42,7 +44,7 @@ class Etcd:
         try:
             for name in names:
                 self._start(name, "new")
-            self.port = self._find_leader(self._client_ports)
+            self.port = self.find_leader_port()
         except BaseException:
             self._stack.close()
             raise
@@ -100,7 +102,7 @@ class Etcd:
     def _etcdctl(self, *words: str) -> str:
         process = subprocess.run(
             ["etcdctl", f"--endpoints=127.0.0.1:{self.port}", *words],
-            env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin"},
+            env=ETCDCTL_ENVIRONMENT,
             check=False,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -111,13 +113,18 @@ class Etcd:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def _find_leader(self, clients: dict[str, int]) -> int:
-        endpoints = ",".join(f"127.0.0.1:{port}" for port in clients.values())
+    def find_endpoints(self) -> str:
+        """Return the addresses of all members for clients, separated by commas."""
+        return ",".join(f"127.0.0.1:{port}" for port in self._client_ports.values())
+
+    def find_leader_port(self) -> int:
+        """Return the port of the member that leads now."""
+        endpoints = self.find_endpoints()
         deadline = time.monotonic() + ELECTION_TIMEOUT
         while time.monotonic() < deadline:
             process = subprocess.run(
                 ["etcdctl", f"--endpoints={endpoints}", "endpoint", "status", "-w", "json"],
-                env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin"},
+                env=ETCDCTL_ENVIRONMENT,
                 check=False,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
@@ -131,12 +138,9 @@ class Etcd:
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
-    process.terminate()
-    try:
-        process.wait(10)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
+    # After SIGTERM, a leader would try for seconds to hand over to members that have stopped.
+    process.kill()
+    process.wait()
 
 
 def put_request(key: bytes, value: bytes) -> bytes:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import kvstore
-from benchmarks.report import Aim, Row, Section
+from benchmarks.report import Figures, Row, Section
 from benchmarks.store.load_run import run_load
 from benchmarks.store.our_cluster import Cluster, Cpu
 from benchmarks.store.run import build
@@ -34,12 +34,12 @@ CLIENTS = 16
 RANGE_SIZE = 10_000
 IDLE_USAGE = 0.2
 """Maximum share of a core that an idle node uses."""
-ROUNDS = 7
-SECONDS = 2
+ROUNDS = 5
+SECONDS = 1
 
 
 def run(*, quick: bool) -> Section:
-    """Fill a node, measure it, and restart it. Takes some minutes. Needs gcc."""
+    """Fill a node, measure it, and restart it. Needs gcc."""
     keys, rounds, seconds = (FEW_KEYS, 1, 1) if quick else (KEYS, ROUNDS, SECONDS)
     directory = Path(tempfile.mkdtemp(prefix="bench-keys-", dir=Path.cwd()))
     try:
@@ -78,15 +78,16 @@ def run(*, quick: bool) -> Section:
         Row("start to first answer, s", {"": f"{restart_time:.1f}"}),
         *_put_rows("full", [full_run for full_run, _ in puts]),
         *_put_rows("empty", [empty_run for _, empty_run in puts]),
+        Row("puts/s, full ÷ empty", {"": f"{ratio:.2f}"}),
         Row(f"range of {RANGE_SIZE:,} keys, keys/s", {"": f"{range_rate:,.0f}"}),
     ]
-    aims = [
-        Aim("bytes a key", bytes_per_key, 700.0, smaller_is_better=True),
-        Aim("restart, s", restart_time, 20.0, smaller_is_better=True),
-        Aim("puts, full / empty", ratio, 0.85),
-        Aim("range, keys/s", range_rate, 150_000.0),
-    ]
-    return Section("keys", f"A node with {keys:,} keys", rows, aims)
+    figures: Figures = {
+        "bytes": bytes_per_key,
+        "bytes-after-restart": bytes_per_key_after_restart,
+        "restart": restart_time,
+        "puts": ratio,
+    }
+    return Section(f"A node with {keys:,} keys", rows, figures)
 
 
 class _Puts(NamedTuple):

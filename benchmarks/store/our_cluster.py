@@ -7,12 +7,14 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
+from urllib.parse import urlsplit
 
 from kvstore._generated import kv
 from kvstore.client.admin import Admin
 from kvstore.dev import cluster
 from kvstore.dev.directory import ClusterDirectory, LocalNode
 from kvstore.peers.cluster_key import read_key
+from kvstore.service.status import STATUS_PAGE
 from rpcgen_py import TlsOptions
 
 JOIN_TIMEOUT = 100.0
@@ -60,12 +62,29 @@ class Cluster:
         """Start all nodes, and wait for a leader."""
         directory = ClusterDirectory(self._directory)
         self.nodes = cluster.start(directory, self._options, report=lambda _: None)
-        self.leader = next(
+        self.leader = self._find_leader()
+        self.port = self.leader.port
+
+    def find_leader_port(self) -> int:
+        """Return the port of the node that leads now."""
+        return self._find_leader().port
+
+    def _find_leader(self) -> LocalNode:
+        return next(
             state.node
             for state in cluster.node_states(self.nodes, timeout=10)
             if state.reply and state.reply.status.role == kv.KV_LEADER
         )
-        self.port = self.leader.port
+
+    def find_endpoints(self) -> str:
+        """Return the addresses at which the nodes serve etcd's API, separated by commas."""
+        return ",".join(
+            urlsplit(entry.value).netloc
+            for state in cluster.node_states(self.nodes, timeout=10)
+            if state.reply
+            for entry in state.reply.status.properties
+            if entry.name == STATUS_PAGE
+        )
 
     def stop(self) -> None:
         """Stop all nodes. Their data stays."""

@@ -4,9 +4,9 @@ Clients use one key with a value of 256 bytes, and make one call at a time on ea
 the leader. With a single client, all processes of a system share a core, since the time to wake up
 another core would dominate the result. With more clients, they share the machine.
 
-Puts are also measured on a simulated slower disk, without performance targets. There, each
-fdatasync returns a millisecond later. strace(1) delays only this system call (`--seccomp-bpf`), and
-only the thread that made it. Other threads continue, as with a real disk.
+Puts are also measured on a simulated slower disk. There, each fdatasync returns a millisecond
+later. strace(1) delays only this system call (`--seccomp-bpf`), and only the thread that made it.
+Other threads continue, as with a real disk.
 """
 
 from __future__ import annotations
@@ -23,15 +23,16 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.report import Aim, Row, Section
+from benchmarks.peers import find_versions, require_programs
+from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd, get_body, put_body
 from benchmarks.store.load_run import LoadRun, record, run_etcd, run_load
 from benchmarks.store.our_cluster import Cluster, Cpu, cpu_time
 from kvstore._generated import kv
 from kvstore.service.in_process_calls import HEADER
 
-ROUNDS = 7
-SECONDS = 2
+ROUNDS = 5
+SECONDS = 1
 CORE = str((os.cpu_count() or 1) - 1)
 KEY, VALUE = b"key", bytes(256)
 CLIENTS = (1, 16, 100)
@@ -43,10 +44,6 @@ SLOW_ROUNDS = 3
 
 GET_REPLY_SIZE = 384
 """Bytes of the reply to a get of `VALUE`."""
-
-PUT_AIMS = {1: 1.5, 16: 2.5, 100: 3.0}
-GET_AIMS = {1: 2.0, 16: 4.0, 100: 4.0}
-"""Target rates as multiples of etcd's, by the number of clients."""
 
 PROCEDURES = {procedure.name: procedure for procedure in kv.KV_V1.procedures}
 
@@ -79,24 +76,27 @@ class Pair:
         cells["a follower's CPU, us/call"] = f"{follower:.0f}"
         return Row(name, cells)
 
-    @property
-    def latency_ratio(self) -> float:
-        """Our median latency as a multiple of etcd's: the median of the rounds."""
-        pairs = zip(self.ours, self.etcd, strict=True)
-        return statistics.median(own_run.median / etcd_run.median for own_run, etcd_run in pairs)
+    def figures(self, call: str, clients: int) -> Figures:
+        """Return the ratio, our rate, and the leader's microseconds of CPU for a call."""
+        return {
+            f"{call}.{clients}": self.rate_ratio,
+            f"{call}-rate.{clients}": statistics.median(run.rate for run in self.ours),
+            f"{call}-cpu.{clients}": statistics.median(cpu.leader for cpu in self.cpu),
+        }
 
 
 def run(*, quick: bool) -> Section:
-    """Run all loads. Needs gcc, etcd-server, etcd-client and nghttp2-client."""
+    """Run all loads."""
+    require_programs("etcd", "etcdctl", "h2load")
     rounds, seconds = (1, 1) if quick else (ROUNDS, SECONDS)
     rows: list[Row] = []
-    aims: list[Aim] = []
+    figures: Figures = {}
     # In the current directory and not in /tmp, which may be in memory.
     directory = Path(tempfile.mkdtemp(prefix="bench-store-", dir=Path.cwd()))
     try:
         build(directory)
         for pin, clients in CORES_AND_CLIENTS:
-            # On the machine's own disk. `_slow_rows` simulates a slower one.
+            # On the machine's own disk. `_measure_slow_disk` simulates a slower one.
             with _run_clusters(directory / f"own-{pin}", pin, wrapper=()) as (
                 kvd_cluster,
                 etcd_cluster,
@@ -113,28 +113,23 @@ def run(*, quick: bool) -> Section:
                             seconds,
                         )
                         rows.append(pair.row(f"{name}, {count} clients"))
-                        aim = (PUT_AIMS if name == "put" else GET_AIMS)[count]
-                        aims.append(Aim(f"{name} x etcd, {count} clients", pair.rate_ratio, aim))
-                        if name == "put":
-                            aims.append(
-                                Aim(
-                                    f"median put latency / etcd's, {count} clients",
-                                    pair.latency_ratio,
-                                    1.0,
-                                    smaller_is_better=True,
-                                )
-                            )
-        rows += _slow_rows(directory, min(rounds, SLOW_ROUNDS))
+                        figures |= pair.figures(name, count)
+        slow_rows, slow_figures = _measure_slow_disk(directory, min(rounds, SLOW_ROUNDS))
+        rows += slow_rows
+        figures |= slow_figures
         rows += [ceiling_row(directory, count, seconds) for count in CLIENTS]
         rows += [_bare_server_row(directory, count, seconds) for count in CLIENTS]
-        rows.append(Row("fdatasync of 4 KiB", {"ours, median ms": f"{_sync_ms(directory):.3f}"}))
+        figures["sync"] = _sync_ms(directory)
+        rows.append(Row("fdatasync of 4 KiB", {"ours, median ms": f"{figures['sync']:.3f}"}))
     finally:
         shutil.rmtree(directory)
-    return Section("store", "Three nodes beside etcd", rows, aims)
+    title = "One key on three nodes beside etcd, with load generators in C"
+    return Section(title, rows, figures, find_versions("etcd"))
 
 
 def build(directory: Path) -> None:
     """Compile `load` and `null_server` in a directory, and write the requests for them there."""
+    require_programs("gcc")
     for program in ("load", "null_server"):
         source = Path(__file__).parent / "c" / f"{program}.c"
         subprocess.run(["gcc", "-O2", "-o", str(directory / program), str(source)], check=True)
@@ -189,13 +184,14 @@ def _load_clusters(
     return pair
 
 
-def _slow_rows(directory: Path, rounds: int) -> list[Row]:
+def _measure_slow_disk(directory: Path, rounds: int) -> tuple[list[Row], Figures]:
     """Measure puts with a slower disk: each sync takes a millisecond longer, for both systems."""
     name = f"put, {{}} clients, syncs {SYNC_DELAY_US / 1e3:g} ms longer"
     reason = reason_for_no_slow_disk()
     if reason is not None:
-        return [Row(name.format("any"), {"ours, calls/s": f"skipped: {reason}"})]
+        return [Row(name.format("any"), {"ours, calls/s": f"skipped: {reason}"})], {}
     rows = []
+    figures: Figures = {}
     for pin, clients in CORES_AND_CLIENTS:
         with _run_clusters(directory / f"slow-{pin}", pin, SLOW_DISK) as (
             kvd_cluster,
@@ -207,7 +203,8 @@ def _slow_rows(directory: Path, rounds: int) -> list[Row]:
                     directory, kvd_cluster, etcd_cluster, call, count, rounds, seconds=1
                 )
                 rows.append(pair.row(name.format(count)))
-    return rows
+                figures |= pair.figures("slow-put", count)
+    return rows, figures
 
 
 def ceiling_row(directory: Path, count: int, seconds: int) -> Row:

@@ -1,0 +1,1 @@
+"""Everyday workloads on many keys, with real clients, beside etcd."""
