@@ -25,7 +25,8 @@ def main() -> None:
     try:
         with kvstore.connect(local_cache=True) as store:
             for _ in range(READS):
-                # You need no copy of your own: each read sees every change that was acknowledged.
+                # Each read sees every acknowledged change, if the hosts' clocks run at nearly the
+                # same speed. So you need no copy of your own.
                 item = store.get(key, consistency="lease")
             print(f"{key}: {item.text if item else 'no such key'}")
             print(f"{store.cache.hits} of {READS} reads came from shared memory")

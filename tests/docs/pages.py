@@ -106,10 +106,14 @@ def steps(text: str) -> Iterator[Step]:
 
 
 def script_steps(text: str) -> Iterator[Step]:
-    """Yield the commands of a page's scripts. Comments after a command show its output."""
-    scripts = blocks(text, "sh")
+    """Yield the commands and Python programs of a page. Comments after each show its output."""
+    scripts = re.findall(r"^```(sh|python)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert scripts, text
-    for block in scripts:
+    for language, block in scripts:
+        if language == "python":
+            printed = re.findall(r"^# (.*)", block, re.MULTILINE)
+            yield Step("", f"python3 -c {shlex.quote(block)}", printed)
+            continue
         command = ""
         output: list[str] = []
         for line in block.splitlines():

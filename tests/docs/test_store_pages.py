@@ -83,13 +83,20 @@ def test_cluster_started_by_hand(user: dict[str, str]) -> None:
     assert log.count("kvd: stopping") == 3
 
 
+def follow_readme(terminal: Terminal, text: str) -> None:
+    """Run the commands of a part of the README, and give its server time to start."""
+    for step in script_steps(on_free_ports(text, 4045)):
+        terminal.follow(step)
+        if step.command.endswith("> log &"):
+            terminal.type("until [ -s log ]; do sleep 0.05; done")
+
+
 @pytest.mark.parametrize("heading", PARTS_WITHOUT_TOOLS)
 def test_readme_commands(user: dict[str, str], heading: str) -> None:
     home = Path(user["HOME"])
     (home / "tour").mkdir()
     with Terminal(["env", f"--chdir={home}", "bash"], user) as terminal:
-        for step in script_steps(on_free_ports(section(README, heading), 4045)):
-            terminal.follow(step)
+        follow_readme(terminal, section(README, heading))
     assert not list(home.rglob("cluster.json"))
 
 
@@ -97,8 +104,7 @@ def test_readme_commands(user: dict[str, str], heading: str) -> None:
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
 def test_readme_commands_for_etcd(user: dict[str, str]) -> None:
     with PrivateHost(rpcbind=False) as host, Terminal(host.inside("bash"), user) as terminal:
-        for step in script_steps(section(README, "## etcd's API")):
-            terminal.follow(step)
+        follow_readme(terminal, section(README, "## etcd's API"))
 
 
 def test_demo_prints_transcript_and_cleans_up(user: dict[str, str]) -> None:
