@@ -105,7 +105,7 @@ def _make_commands(directory: Path) -> Path:
     # The dependencies come from this environment, since pip cannot download them here.
     (dependencies := directory / "dependencies").mkdir()
     for path in Path(site.getsitepackages()[0]).iterdir():
-        if not path.name.startswith(("sunrpc_kv", "_editable", "rpcgen_py")):
+        if not path.name.startswith(("sunrpc_kv", "_sunrpc_kv")):
             (dependencies / path.name).symlink_to(path)
     for name, script in {
         # Like the real sudo, this drops the user's KVCTL_* variables.
