@@ -41,6 +41,13 @@ def test_few_failures_are_retried(markers: list[str], may_retry: bool) -> None:
     assert cached_results(plugin, pytest.ExitCode.TESTS_FAILED)["failed/may_retry"] == may_retry
 
 
+@pytest.mark.parametrize("when", ["???", "collect", "teardown"])  # xdist's word for a crash is ???
+def test_failure_outside_of_test_is_not_retried(when: Any) -> None:
+    plugin = SkipReport(accepted=None)
+    plugin.pytest_runtest_logreport(pytest.TestReport("test", ("", 1, ""), {}, "failed", "", when))
+    assert not cached_results(plugin, pytest.ExitCode.TESTS_FAILED)["failed/may_retry"]
+
+
 def test_long_passed_tests_repeat_one_case() -> None:
     plugin = SkipReport(accepted=None)
     passed = ["test_long[1]", "test_long[2]", "test_long_alone", "test_short[1]", "test_short[2]"]
