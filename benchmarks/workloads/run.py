@@ -134,12 +134,13 @@ def _measure(client: Client, servers: Servers, workload: Workload, *, quick: boo
     rounds, seconds = (1, 0.2) if quick else (ROUNDS, SECONDS)
     arguments = [workload.name, str(workload.callers), str(seconds)]
     rates = []
-    for _ in range(rounds):
-        kvd, etcd = (
-            float(_run_load(name, [*client(name, servers[name]), *arguments]))
-            for name in ("kvd", "etcd")
-        )
-        rates.append(Rates(kvd, etcd, kvd / etcd))
+    for i in range(rounds):
+        # The order alternates, since a server may still be busy when the other one's turn begins.
+        rate = {
+            name: float(_run_load(name, [*client(name, servers[name]), *arguments]))
+            for name in (("kvd", "etcd") if i % 2 else ("etcd", "kvd"))
+        }
+        rates.append(Rates(rate["kvd"], rate["etcd"], rate["kvd"] / rate["etcd"]))
     return Rates(*map(statistics.median, zip(*rates, strict=True)))
 
 
