@@ -14,7 +14,7 @@ import pytest
 
 import ipc_suite
 from ipc_suite.named_object import DIRECTORY
-from tests import breakpoints
+from tests import breakpoints, fork_server
 from tests.network_namespaces import command
 
 CODE = str(Path(ipc_suite.__file__).parent)
@@ -32,8 +32,7 @@ class AlarmError(Exception):
 
 def run(*words: str | Path) -> subprocess.CompletedProcess[str]:
     """Run `ipc_suite` and wait for it to exit."""
-    argv = [command("ipc_suite"), *words]
-    return subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
+    return fork_server.run([command("ipc_suite"), *words], text=True)
 
 
 @pytest.fixture

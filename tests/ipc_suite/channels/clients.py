@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from zlib import crc32
+
+from tests import fork_server
 
 SIZES = (8, 9, 100, 1000, 4071, 4072, 4073, 8000)
 """Sizes of the messages that clients send in turn, in bytes, if the transport allows them.
@@ -85,8 +86,8 @@ def check_message(message: bytes) -> int:
 
 def start(program: str, *arguments: object) -> subprocess.Popen[str]:
     """Start one of the programs above."""
-    command = [sys.executable, "-c", program, *map(str, arguments)]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    command = [fork_server.FORKED_PYTHON, "-c", program, *map(str, arguments)]
+    return fork_server.start(command, stdout=subprocess.PIPE, text=True)
 
 
 def read_line(process: subprocess.Popen[str]) -> str:

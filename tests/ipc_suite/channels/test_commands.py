@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +16,7 @@ from hypothesis import strategies as st
 
 from ipc_suite.channels.interface import MessageClient
 from ipc_suite.cli.demos.jobs import OLDEST_JOB_INTERVAL, JobQueue, ShellJob
+from tests import fork_server
 from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 from tests.ipc_suite.channels.clients import read_line
 from tests.ipc_suite.conftest import run
@@ -30,9 +30,9 @@ def running(*arguments: str, setting: str = "") -> Iterator[subprocess.Popen[str
     if setting:
         imports = "from ipc_suite.cli import main; from ipc_suite.cli.demos import jobs"
         program = f"{imports}; {setting}; main.PROGRAM.run()"
-        argv[:1] = [sys.executable, "-c", program]
+        argv[:1] = [fork_server.FORKED_PYTHON, "-c", program]
     pipe = subprocess.PIPE
-    with subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
+    with fork_server.start(argv, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
         try:
             read_line(process)
             yield process

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -31,6 +30,7 @@ from kvstore.service.policy import Policy
 from kvstore.service.procedures import single_key_range
 from rpcgen_py import nodes
 from rpcgen_py.errors import ConnectError, RpcError
+from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import Cluster, Kvd, within
 from tests.kvstore.nfs.mounted import check_status, credentials, keys, mount
 
@@ -152,7 +152,7 @@ sys.exit(kvstore.entry_points.kvd())
 @pytest.mark.slow
 def test_wrong_clock_does_not_extend_late_writes(tmp_path: Path) -> None:
     node = Kvd(tmp_path, "--nfs")
-    node.program = [sys.executable, "-c", WRONG_CLOCK]
+    node.program = [FORKED_PYTHON, "-c", WRONG_CLOCK]
     with node, mount(node.server) as volume, kvstore.connect(node.server) as store:
         file = volume.open("file")
         assert within(10, lambda: keys(store) == {"file": ""})

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import random
 import re
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +18,7 @@ from kvstore._generated import nfs3
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.nfs.names import VOLUME_PREFIX
 from rpcgen_py.errors import ReplyTimeout, RpcError
+from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import Cluster, Kvd, within
 from tests.kvstore.nfs.mounted import MountedVolume, StatusError, credentials, keys, mount
 
@@ -384,7 +384,7 @@ sys.exit(kvstore.entry_points.kvd())
 def test_removed_directories_leave_few_records(tmp_path: Path) -> None:
     """A removed directory's record is kept for a day, in case the directory is recreated."""
     node = Kvd(tmp_path, "--nfs")
-    node.program = [sys.executable, "-c", FEW_RECORDS]
+    node.program = [FORKED_PYTHON, "-c", FEW_RECORDS]
     with node, mount(node.server) as volume, kvstore.connect(node.server) as store:
         for number in range(6):
             store.put(f"directory{number}/file", "1")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import struct
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -16,6 +15,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import nfs3
+from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import Cluster, Kvd, run_in_threads, small_disk, within
 from tests.kvstore.nfs.interrupting_relay import LAST_FRAGMENT, NFS, InterruptingRelay
 from tests.kvstore.nfs.mounted import NO_ATTRIBUTES, MountedVolume, Status, StatusError, keys, mount
@@ -239,7 +239,7 @@ sys.exit(kvstore.entry_points.kvd())
 @pytest.mark.slow
 def test_old_calls_are_forgotten(tmp_path: Path) -> None:
     node = Kvd(tmp_path, "--nfs")
-    node.program = [sys.executable, "-c", SHORT_RETENTION]
+    node.program = [FORKED_PYTHON, "-c", SHORT_RETENTION]
     with node, mount(node.server) as volume:
         call = Call("MKDIR", nfs3.MKDIR3args(volume.name_args("new"), NO_ATTRIBUTES))
         time.sleep(1)  # so that the node's cleanup, after 3 s, runs during the calls below

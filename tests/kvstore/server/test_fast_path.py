@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import re
 import socket
-import sys
 import urllib.request
 from collections import defaultdict
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from msgspec.structs import replace
 from kvstore._generated import kv
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor, authsys_parms
 from rpcgen_py.runtime.record_marking import RecordParser
+from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.changes import EVERYTHING, put_op, range_op
 from tests.kvstore.cluster import Cluster
 from tests.kvstore.service.calls import PROCEDURES, arguments, header
@@ -251,7 +251,7 @@ def replies(cluster: ConnectedCluster, step: Step) -> list[dict[int, bytes]]:
 def test_fast_path_gives_the_same_replies(tmp_path: Path) -> None:
     with (
         connect_cluster(tmp_path / "fast") as fast,
-        connect_cluster(tmp_path / "slow", [sys.executable, "-c", SLOW_PATH]) as slow,
+        connect_cluster(tmp_path / "slow", [FORKED_PYTHON, "-c", SLOW_PATH]) as slow,
     ):
         for step in steps(RandomCalls(seed=1)):
             assert replies(fast, step) == replies(slow, step)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -15,6 +14,7 @@ import pytest
 
 import kvstore
 from kvstore.errors import NoSpaceError
+from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import (
     Cluster,
     Kvd,
@@ -27,7 +27,7 @@ from tests.kvstore.cluster import (
 from tests.kvstore.corrupting_node import CORRUPTED_KEY
 
 pytestmark = pytest.mark.slow
-CORRUPTING_NODE = [sys.executable, "-m", "tests.kvstore.corrupting_node"]
+CORRUPTING_NODE = [FORKED_PYTHON, "-m", "tests.kvstore.corrupting_node"]
 
 
 def alarms(node: Kvd) -> list[tuple[str, int]]:

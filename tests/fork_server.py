@@ -1,9 +1,9 @@
-"""A fork server for kvd and kvctl, so that tests can start them quickly.
+"""A fork server, so that tests can start kvd, kvctl, ipc_suite and Python programs quickly.
 
-Startup time is dominated by imports: 0.5 of 0.6 seconds for kvd, and 0.15 of 0.2 seconds for
-kvctl. So each test run has one server process that imports both, and forks for each command that a
-test starts. Like any process, the command has its own arguments, environment, streams, signals and
-exit code. It runs in the network namespace of the thread that starts it.
+Imports take most of the time of a short command. So each test process has one server that imports
+the modules, and forks for each command that a test starts. Like any process, the command has its
+own arguments, environment, streams, signals and exit code. It runs in the network namespace of the
+thread that starts it.
 """
 
 from __future__ import annotations
@@ -13,34 +13,61 @@ import ctypes
 import gc
 import os
 import pickle
+import runpy
 import select
 import signal
 import socket
 import subprocess
 import sys
+import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from inspect import signature
 from pathlib import Path
+from types import ModuleType
 from typing import Any, NamedTuple
 
 from tests.network_namespaces import command
 
-COMMANDS = {command(name): name for name in ("kvd", "kvctl")}
+COMMANDS = {command(name) for name in ("kvd", "kvctl", "ipc_suite")}
+
+
+class _ForkedPython(str):
+    """A path that `start` can tell from the equal `sys.executable`."""
+
+    __slots__ = ()
+
+
+FORKED_PYTHON = _ForkedPython(sys.executable)
+"""Python for `-c PROGRAM` or `-m MODULE`, with `MODULES` already imported.
+
+A test of what a program imports needs `sys.executable` instead.
+"""
+
 MODULES = (
+    "ipc_suite.channels.transports",
+    "ipc_suite.cli.child_processes",
+    "ipc_suite.cli.locks",
+    "ipc_suite.cli.main",
+    "kvstore.hotcache.node_segment",
     "kvstore.server.main",
     "kvstore.server.raft_backend",
     "kvstore.cli.main",
     "kvstore.cli.keys",
+    "kvstore.cli.store",
+    "kvstore.client._generated.store",
+    "kvstore.client.changes",
     "kvstore.client.connect",
+    "kvstore.client.results",
     "kvstore.client.sync_driver",
+    "rpcgen_py.runtime.transport.sync_stream",
     "uvloop",
 )
-"""Modules that almost every command needs. Each command imports the rest itself."""
+"""Modules that many commands need. Each command imports the rest itself."""
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[1]
 
 NETWORK = Path("/proc/thread-self/ns/net")
 """The current thread's network namespace, which may be that of a simulated host."""
@@ -74,7 +101,7 @@ class Request(NamedTuple):
 
 
 class ForkedProcess(subprocess.Popen[Any]):
-    """A kvd or kvctl that the fork server has started. Tests use it like any other `Popen`."""
+    """A command that the fork server has started. Tests use it like any other `Popen`."""
 
     _close_pipe_fds: Callable[..., None]
     _waitpid_lock: Any
@@ -85,7 +112,7 @@ class ForkedProcess(subprocess.Popen[Any]):
         request = Request(
             words=[os.fsdecode(word) for word in args],
             directory=options["cwd"] or Path.cwd(),
-            environment=dict(options["env"]),
+            environment=dict(os.environ if options["env"] is None else options["env"]),
             umask=options["umask"],
             own_session=bool(options["start_new_session"]),
         )
@@ -130,7 +157,20 @@ class ForkedProcess(subprocess.Popen[Any]):
 
 def start(words: Sequence[str | bytes | Path], **options: Any) -> subprocess.Popen[Any]:
     """Start a command as `subprocess.Popen` does."""
-    return (ForkedProcess if words[0] in COMMANDS else subprocess.Popen)(words, **options)
+    is_forked = words[0] in COMMANDS or words[0] is FORKED_PYTHON
+    return (ForkedProcess if is_forked else subprocess.Popen)(words, **options)
+
+
+def run(words: Sequence[str | bytes | Path], **options: Any) -> subprocess.CompletedProcess[Any]:
+    """Run a command as `subprocess.run` does, but capture its output and wait at most 60 s."""
+    text, timeout = options.pop("input", None), options.pop("timeout", 60)
+    streams = ("stdout", "stderr") if text is None else ("stdin", "stdout", "stderr")
+    with start(words, **(dict.fromkeys(streams, subprocess.PIPE) | options)) as process:
+        try:
+            output, errors = process.communicate(text, timeout)
+        finally:
+            process.kill()
+    return subprocess.CompletedProcess(words, process.returncode, output, errors)
 
 
 @cache
@@ -138,7 +178,7 @@ def _server_socket() -> socket.socket:
     """Start the fork server. Return the socket for requests to it."""
     client, server = socket.socketpair()
     words = [sys.executable, "-m", __name__, str(TEST_RUN_NETWORK)]
-    environment = os.environ | {"PYTHONWARNINGS": "error", "PYTHONUNBUFFERED": "1"}
+    environment = os.environ | {"PYTHONUNBUFFERED": "1"}
     with server:
         process = subprocess.Popen(
             words, cwd=ROOT, env=environment, stdin=server, pass_fds=[TEST_RUN_NETWORK]
@@ -152,8 +192,8 @@ def _server_socket() -> socket.socket:
     return client
 
 
-def _serve(requests: socket.socket) -> str:
-    """Fork for each request. Return the command's name in a child, and "" at shutdown."""
+def _serve(requests: socket.socket) -> bool:
+    """Fork for each request. Return True in a child, and False at shutdown."""
     running: dict[int, int] = {}  # process id → the pipe for its exit status
 
     def report(*_: object) -> None:
@@ -169,7 +209,7 @@ def _serve(requests: socket.socket) -> str:
     while True:
         _, files, _, _ = socket.recv_fds(requests, 1, maxfds=6)
         if not files:  # the tests have ended
-            return ""
+            return False
         *streams, network, request, status_writer = files
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
         child = os.fork()
@@ -181,15 +221,16 @@ def _serve(requests: socket.socket) -> str:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
         if not child:
             requests.close()
-            for descriptor in (status_writer, *running.values()):
+            for descriptor in (int(sys.argv[1]), status_writer, *running.values()):
                 os.close(descriptor)
-            return _become_command(request, network, streams)
+            _become_command(request, network, streams)
+            return True
         for descriptor in (request, network, *streams):
             os.close(descriptor)
 
 
-def _become_command(file: int, network: int, streams: list[int]) -> str:
-    """Apply the options of the request in `file` to this process. Return the command's name."""
+def _become_command(file: int, network: int, streams: list[int]) -> None:
+    """Apply the options of the request in `file` to this process."""
     enter_network(network)
     os.close(network)
     with os.fdopen(file, "rb") as request_file:
@@ -205,16 +246,49 @@ def _become_command(file: int, network: int, streams: list[int]) -> str:
     os.chdir(request.directory)
     os.environ.clear()
     os.environ.update(request.environment)
+    if action := os.environ.get("PYTHONWARNINGS"):
+        warnings.simplefilter(action)  # type: ignore[arg-type]  # raises if it is no action
     sys.argv = request.words
-    return COMMANDS[sys.argv[0]]
+
+
+def _run_command() -> None:
+    """Run the command in `sys.argv` as the main module."""
+    if sys.argv[0] in COMMANDS:
+        program = Path(sys.argv[0]).read_text()
+    else:
+        _, option, program, *arguments = sys.argv
+        sys.argv = [option, *arguments]
+        if option == "-m":
+            runpy.run_module(program, run_name="__main__", alter_sys=True)
+            return
+    main = sys.modules["__main__"] = ModuleType("__main__")
+    exec(compile(program, "<string>", "exec", dont_inherit=True), vars(main))  # noqa: S102
+
+
+def _exit_early() -> None:
+    """End a child before Python frees the server's modules.
+
+    To free them, it would copy all the server's memory, which takes longer than most commands.
+    """
+    if isinstance(_exit_code, int):  # otherwise the command has crashed, or this is the server
+        del sys.modules["__main__"]
+        gc.collect()  # the command's own objects warn if they were not closed
+        os._exit(_exit_code)
 
 
 if __name__ == "__main__":
     enter_network(int(sys.argv[1]))
+    _exit_code: object = None
+    atexit.register(_exit_early)  # the first to be registered runs last
     for _module in MODULES:
         import_module(_module)
     gc.freeze()
     with socket.socket(fileno=0) as _requests:
-        _name = _serve(_requests)
-    if _name:
-        sys.exit(getattr(import_module("kvstore.entry_points"), _name)())
+        _is_child = _serve(_requests)
+    if _is_child:
+        try:
+            _run_command()
+            sys.exit()
+        except SystemExit as _error:
+            _exit_code = _error.code or 0
+            raise
