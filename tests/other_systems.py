@@ -76,7 +76,9 @@ class System(Protocol):
 def system(request: pytest.FixtureRequest) -> Iterator[System]:
     """Yield a callable that runs a function on a simulated system, one process per test file."""
     system_options = SYSTEMS[request.param]
-    with ProcessPoolExecutor(1, get_context("spawn"), _start_simulation, system_options) as process:
+    context = get_context("forkserver")
+    context.set_forkserver_preload([__name__])  # imports pytest, but nothing of the project
+    with ProcessPoolExecutor(1, context, _start_simulation, system_options) as process:
         yield lambda function, *arguments: process.submit(function, *arguments).result(TIMEOUT)
 
 
@@ -121,7 +123,7 @@ def simulate_system(platform: str, missing_loop_methods: Sequence[str]) -> None:
         if level or file.startswith(_INSTALLED):
             return original_import(name, globals, locals, fromlist or (), level)
         package = name.partition(".")[0]
-        is_linux_only = _names(package, "linux") and not _names(package, platform)
+        is_linux_only = _missing_names(package, platform) and not _names(package, platform)
         if package in NO_PACKAGES[platform] or is_linux_only:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
         return visible_module(original_import(name, globals, locals, fromlist or (), level))
@@ -179,27 +181,41 @@ class _ModuleView(ModuleType):
         delattr(self.__dict__["_module"], name)
 
 
+@cache
 def _missing_names(module: str, platform: str) -> set[str]:
     """Return the names of a module that exist on Linux, but not on this platform."""
+    stub = _read_stub(module)
+    if "sys.platform" not in stub and "import *" not in stub:
+        return set()
     return _names(module, "linux") - _names(module, platform)
 
 
-@cache
-def _names(module: str, platform: str) -> set[str]:
-    """Return the names of a standard library module on a system, according to its stub."""
+def _read_stub(module: str) -> str:
+    """Return the text of a standard library module's stub, or "" for other modules."""
     mypy = importlib.util.find_spec("mypy")
     assert mypy is not None
     assert mypy.origin is not None
     base = Path(mypy.origin).parent.joinpath("typeshed", "stdlib", *module.split("."))
     stubs = (base.with_name(f"{base.name}.pyi"), base / "__init__.pyi")
-    stub = next((path for path in stubs if path.exists()), None)
+    return next((path.read_text("utf-8") for path in stubs if path.exists()), "")
+
+
+@cache
+def _parse_stub(module: str) -> list[ast.stmt]:
+    return ast.parse(_read_stub(module)).body
+
+
+@cache
+def _names(module: str, platform: str) -> set[str]:
+    """Return the names of a standard library module on a system, according to its stub."""
     namespace = {"sys": SimpleNamespace(platform=platform, version_info=sys.version_info)}
 
     def find_names(body: Sequence[ast.stmt]) -> Iterator[str]:
         for statement in body:
             match statement:
                 case ast.If(test, then, otherwise):
-                    holds = eval(ast.unparse(test), namespace | {"TYPE_CHECKING": True})  # noqa: S307
+                    condition = compile(ast.Expression(test), module, "eval")
+                    holds = eval(condition, namespace | {"TYPE_CHECKING": True})  # noqa: S307
                     yield from find_names(then if holds else otherwise)
                 case ast.ClassDef(name, body=inside):
                     yield from (name, *(f"{name}.{method}" for method in find_names(inside)))
@@ -212,8 +228,7 @@ def _names(module: str, platform: str) -> set[str]:
                 case ast.ImportFrom(names=names):  # a stub exports only `X as X`
                     yield from (name.name for name in names if name.name == name.asname)
 
-    names = find_names(ast.parse(stub.read_text("utf-8")).body) if stub else ()
-    return {name for name in names if not name.startswith("_")}
+    return {name for name in find_names(_parse_stub(module)) if not name.startswith("_")}
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import builtins
 import importlib
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ OTHER_NAMES = {"Vxi11Exception"}
 """Names taken from python-vxi11, so that programs written for that package run unchanged."""
 
 
+@cache
 def exception_bases(package: str) -> dict[str, set[str]]:
     """Return the exceptions that a package defines, each with all its base classes."""
     bases: dict[str, set[str]] = {}
