@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
-from typing import Self
+from typing import ClassVar, Self
 
 import pytest
 
@@ -222,6 +222,8 @@ StartEtcd = Callable[..., EtcdCluster]
 
 class EtcdKvd(Kvd):
     """A kvd process that stores its data in etcd. Use it as `with EtcdKvd(etcd) as node`."""
+
+    quick_settings: ClassVar[dict[str, float]] = {}
 
     def __init__(self, etcd: EtcdCluster, *options: str, port: int = 0) -> None:
         super().__init__(Path(), *options, port=port)
