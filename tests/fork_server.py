@@ -51,6 +51,7 @@ MODULES = (
     "ipc_suite.cli.child_processes",
     "ipc_suite.cli.locks",
     "ipc_suite.cli.main",
+    "ipc_suite.supervisor",
     "kvstore.hotcache.node_segment",
     "kvstore.server.main",
     "kvstore.server.raft_backend",
