@@ -403,7 +403,7 @@ def test_store_testing_examples(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(conftest)
     for number, test in enumerate(tests):
         (tmp_path / f"test_{number}.py").write_text(test)
-    options = ("-q", "-p", "no:cacheprovider", "-W", "error")
+    options = ("-q", "-p", "no:cacheprovider", "--disable-plugin-autoload", "-W", "error")
     result = run(sys.executable, "-m", "pytest", *options, cwd=tmp_path)
     assert f"{len(tests)} passed" in result.stdout, result.stdout
     assert run(sys.executable, "-c", program).stdout == "Hello World\n"
