@@ -84,6 +84,7 @@ def read(lock: ReadWriteLock, shared_data: memoryview) -> None:
         assert shared_data[0] == shared_data[1] or held_lock.owner_died
 
 
+@pytest.mark.slow
 @EACH_STEP
 @pytest.mark.parametrize("work", [write, read])
 def test_lock_survives_killed_holder(
@@ -91,12 +92,7 @@ def test_lock_survives_killed_holder(
 ) -> None:
     lock = ReadWriteLock(name)
     death_notices = half_written = 0
-    for _ in killed_at_each_step(
-        lambda: work(lock, shared_data),
-        code=(CODE, __file__),
-        kind=kind,
-        even_with_quick=work is write,
-    ):
+    for _ in killed_at_each_step(lambda: work(lock, shared_data), code=(CODE, __file__), kind=kind):
         with lock.read_lock(timeout=5) as held_lock:
             death_notices += held_lock.owner_died
             half_written += shared_data[0] != shared_data[1]
@@ -205,6 +201,7 @@ def test_permit_has_one_holder_at_a_time(name: str, shared_data: memoryview) -> 
     assert pool.holders() == []
 
 
+@pytest.mark.slow
 @EACH_STEP
 def test_permits_of_killed_holders_are_released(name: str, kind: str) -> None:
     pool = FairSemaphore(name, 2)

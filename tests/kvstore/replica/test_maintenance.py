@@ -176,30 +176,32 @@ FOR_EACH_DISK_PROBLEM = pytest.mark.parametrize(
 
 
 @FOR_EACH_DISK_PROBLEM
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))]
+)
 def test_unhealthy_leader_transfers_leadership(
-    kind: str, alarm: int, caplog: pytest.LogCaptureFixture
+    kind: str, alarm: int, seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for seed in range(5):
-        group, unhealthy = MaintainedGroup.settled(seed=seed)
-        group.run(10 * SECOND)
-        make_unhealthy(group, kind, unhealthy.id)
-        leader = group.wait_for_successor(unhealthy)
-        assert "this node should not lead now: disk problem" in caplog.text
-        group.run(5 * SECOND)
-        assert group.leader() is leader
-        assert group.alarms() == [{(alarm, unhealthy.id)}] * 3
-        # The unhealthy node does not win an election either, and is not a transfer candidate.
-        leader.crash()
-        third = group.settle()
-        assert third is not unhealthy
-        leader.start()
-        group.start_maintenance(leader.id)
-        group.run(5 * SECOND)
-        members = third.replica.cluster_view.members()
-        assert [member.id for member in transfer_candidates(members, third.id)] == [leader.id]
-        # An operator can still make it the leader.
-        third.replica.transfer_leadership(unhealthy.id)
-        group.wait_until(lambda unhealthy=unhealthy: unhealthy.is_leader)
+    group, unhealthy = MaintainedGroup.settled(seed=seed)
+    group.run(10 * SECOND)
+    make_unhealthy(group, kind, unhealthy.id)
+    leader = group.wait_for_successor(unhealthy)
+    assert "this node should not lead now: disk problem" in caplog.text
+    group.run(5 * SECOND)
+    assert group.leader() is leader
+    assert group.alarms() == [{(alarm, unhealthy.id)}] * 3
+    # The unhealthy node does not win an election either, and is not a transfer candidate.
+    leader.crash()
+    third = group.settle()
+    assert third is not unhealthy
+    leader.start()
+    group.start_maintenance(leader.id)
+    group.run(5 * SECOND)
+    members = third.replica.cluster_view.members()
+    assert [member.id for member in transfer_candidates(members, third.id)] == [leader.id]
+    # An operator can still make it the leader.
+    third.replica.transfer_leadership(unhealthy.id)
+    group.wait_until(lambda: unhealthy.is_leader)
 
 
 def test_full_leader_is_unavailable_if_others_have_space() -> None:

@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import pytest
 from msgspec.structs import replace
 
 from kvstore._generated import kv
@@ -248,6 +249,7 @@ def replies(cluster: ConnectedCluster, step: Step) -> list[dict[int, bytes]]:
     return replies_by_connection
 
 
+@pytest.mark.slow
 def test_fast_path_gives_the_same_replies(tmp_path: Path) -> None:
     with (
         connect_cluster(tmp_path / "fast") as fast,

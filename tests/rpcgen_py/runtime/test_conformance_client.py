@@ -244,6 +244,7 @@ class Script:
                     time.sleep(0.0005)  # so that the client receives the pieces one by one
 
 
+@pytest.mark.slow
 @every_case
 def test_streams_in_pieces(connect: Connecting, case: Case) -> None:
     """Send each case whole, split, and followed by other data. The next call must work, too."""

@@ -278,6 +278,7 @@ def test_core_with_data_split_at_every_byte(case: Case) -> None:
         )
 
 
+@pytest.mark.slow
 @every_case
 def test_core_with_single_bytes(case: Case) -> None:
     stream = CoreStream(strict=case.strict)
