@@ -19,6 +19,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -124,7 +125,7 @@ class ForkedProcess(subprocess.Popen[Any]):
             options[name] if options[name] != -1 else number
             for number, name in enumerate(("p2cread", "c2pwrite", "errwrite"))
         ]
-        with os.fdopen(os.memfd_create("request"), "wb") as file, NETWORK.open("rb") as network:
+        with tempfile.TemporaryFile() as file, NETWORK.open("rb") as network:
             pickle.dump(request, file)
             file.flush()
             files = [*streams, network.fileno(), file.fileno(), status_writer]
