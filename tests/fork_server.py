@@ -50,7 +50,7 @@ A test of what a program imports needs `sys.executable` instead.
 MODULES = (
     "ipc_suite.channels.transports",
     "ipc_suite.cli.child_processes",
-    "ipc_suite.cli.locks",
+    "ipc_suite.cli.demos.locks",
     "ipc_suite.cli.main",
     "ipc_suite.supervisor",
     "kvstore.hotcache.node_segment",
