@@ -16,7 +16,7 @@ from kvstore.hotcache.segments import open_reader
 from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.hotcache.real_segments import Host
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 TIMEOUT = 60.0
 PREFIX = cache_key_prefix(b"")

@@ -14,7 +14,7 @@ from kvstore.cli.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, kvctl, started, within
 from tests.network_namespaces import command, first_line
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 TTL = 15
 TIMEOUT = 60.0

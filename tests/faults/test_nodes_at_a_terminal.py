@@ -14,7 +14,7 @@ from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT
 from tests.network_namespaces import PrivateHost, command
 from tests.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 SHELL = 'set -m\nwhile read -r line; do printf \'$ %s\\n\' "$line"; eval "$line"; done'
 """A shell with job control, as at a terminal. It prints each line before it runs it."""

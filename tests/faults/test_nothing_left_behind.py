@@ -14,7 +14,7 @@ from tests.kvstore.cluster import BUSY_WARNINGS, READY_WITHIN
 from tests.kvstore.test_kvd import RegisteredKvd
 from tests.network_namespaces import PrivateHost, command, first_line
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 SOCKET = "/run/kvd.sock"
 

@@ -11,7 +11,7 @@ import pytest
 from kvstore.cli.exit_codes import ExitCode
 from tests.network_namespaces import PrivateHost, command
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 UNRESOLVED = "kv1.example.net:9001"
 

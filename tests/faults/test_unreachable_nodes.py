@@ -24,7 +24,7 @@ from tests.faults.network import CLIENT_HOST, RemoteCluster
 from tests.kvstore.cluster import kvctl, within
 from tests.kvstore.service.calls import Calls, arguments
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 TIME_LIMIT = 25.0
 """Time limit in seconds for operations that take one or two on an idle machine. If a client does

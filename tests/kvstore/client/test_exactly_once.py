@@ -183,6 +183,7 @@ def test_silent_cluster_raises_deadline_error(cluster: Cluster, connect: Connect
             node.faults.clear()
 
 
+@pytest.mark.never_retried
 def test_result_is_unknown_after_quorum_is_lost(cluster: Cluster, connect: Connect) -> None:
     with connect(cluster.servers, timeout=1.0) as store:
         store.put("k", "0")

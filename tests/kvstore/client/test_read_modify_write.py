@@ -114,6 +114,7 @@ def test_conflict_calls_function_again(cluster: Cluster, connect: Connect) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("exactly_once", [True, False])
+@pytest.mark.never_retried
 def test_lost_reply_is_not_a_conflict(
     cluster: Cluster, connect: Connect, exactly_once: bool
 ) -> None:

@@ -31,6 +31,7 @@ def test_changes_continue_without_session(cluster: Cluster, connect: Connect) ->
 
 
 @pytest.mark.parametrize("kind", ["lock", "election"])
+@pytest.mark.never_retried
 def test_lock_keeps_its_place_after_lost_reply(
     cluster: Cluster, connect: Connect, kind: str
 ) -> None:

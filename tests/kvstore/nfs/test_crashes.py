@@ -34,6 +34,8 @@ from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import Cluster, Kvd, within
 from tests.kvstore.nfs.mounted import check_status, credentials, keys, mount
 
+pytestmark = pytest.mark.never_retried
+
 Restart = Callable[[], str]
 """Kill the node that the client uses, and return the address of a running node."""
 

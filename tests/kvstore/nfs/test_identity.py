@@ -181,6 +181,7 @@ def content(volume: MountedVolume, file: nfs3.nfs_fh3) -> bytes | None:
 
 
 @pytest.mark.slow
+@pytest.mark.never_retried
 def test_node_is_killed_during_rename(tmp_path: Path) -> None:
     """Renaming a directory of 99 files takes several steps."""
     rng, names = random.Random(1), ["one", "two"]  # noqa: S311 (not cryptography)

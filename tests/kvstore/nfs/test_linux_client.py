@@ -419,6 +419,7 @@ def test_long_listing_of_large_directory(cluster: Cluster, port: int, shell: She
 
 @pytest.mark.parametrize("is_executed", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("procedure", ["WRITE", "COMMIT"])
+@pytest.mark.never_retried
 def test_node_is_killed_during_save(
     cluster: Cluster, shell: Shell, procedure: str, is_executed: bool
 ) -> None:
@@ -442,6 +443,7 @@ COMMANDS_WITHOUT_REPLY = [
 ]
 
 
+@pytest.mark.never_retried
 def test_node_is_killed_before_reply(cluster: Cluster, shell: Shell) -> None:
     node = cluster.nodes[1]
     with InterruptingRelay(node.port) as relay, mount(shell, relay.port):
@@ -455,6 +457,7 @@ def test_node_is_killed_before_reply(cluster: Cluster, shell: Shell) -> None:
         shell.run("cd ..; rm -r reply")
 
 
+@pytest.mark.never_retried
 def test_node_is_killed_during_concurrent_saves(cluster: Cluster, shell: Shell) -> None:
     first_node, second_node, _ = cluster.nodes.values()
     with InterruptingRelay(first_node.port) as relay, mount(shell, relay.port):

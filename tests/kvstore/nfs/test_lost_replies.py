@@ -20,6 +20,8 @@ from tests.kvstore.cluster import Cluster, Kvd, run_in_threads, small_disk, with
 from tests.kvstore.nfs.interrupting_relay import LAST_FRAGMENT, NFS, InterruptingRelay
 from tests.kvstore.nfs.mounted import NO_ATTRIBUTES, MountedVolume, Status, StatusError, keys, mount
 
+pytestmark = pytest.mark.never_retried
+
 HEADER: Final = struct.Struct(">10I")
 """The header of a call without credentials (RFC 5531)."""
 
