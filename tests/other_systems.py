@@ -72,7 +72,13 @@ class System(Protocol):
     def __call__(self, function: Callable[..., T], /, *arguments: Any) -> T: ...
 
 
-@pytest.fixture(scope="module", params=SYSTEMS)
+@pytest.fixture(
+    scope="module",
+    params=[
+        name if name == "windows" else pytest.param(name, marks=pytest.mark.slow)
+        for name in SYSTEMS
+    ],
+)
 def system(request: pytest.FixtureRequest) -> Iterator[System]:
     """Yield a callable that runs a function on a simulated system, one process per test file."""
     system_options = SYSTEMS[request.param]

@@ -10,6 +10,8 @@ import threading
 from contextlib import suppress
 from itertools import islice
 
+import pytest
+
 from kvstore import Store, errors
 from kvstore._generated import kv
 from tests.kvstore.changes import prefix, single
@@ -45,6 +47,7 @@ def test_follow_begins_with_values(store: Store, name: str) -> None:
     assert next(events).item == store.get(name)  # so a resync finds no difference
 
 
+@pytest.mark.slow_repetitions
 def test_watch_continues_on_any_node(nodes: Nodes, name: str) -> None:
     """Read events from the two nodes in turn while another thread writes."""
     with nodes.connect(nodes.first.server) as store:

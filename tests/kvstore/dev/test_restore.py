@@ -463,6 +463,7 @@ def run_bash(script: str, kvd: Kvd, directory: Path) -> subprocess.CompletedProc
         "kvctl snapshot save /dev/fd/3 3> backup > said; gzip backup",
     ],
 )
+@pytest.mark.slow_repetitions
 def test_snapshot_through_pipes(kvd: Kvd, tmp_path: Path, save: str) -> None:
     result = run_bash(
         f"{save}; gunzip < backup.gz | kvctl -o json snapshot status -", kvd, tmp_path

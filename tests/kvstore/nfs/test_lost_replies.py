@@ -174,6 +174,7 @@ def keys_after(*changes: dict[str, str | None]) -> dict[str, str]:
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 @pytest.mark.parametrize("is_executed", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("is_changed", [False, True], ids=["alone", "changed"])
+@pytest.mark.slow_repetitions
 def test_retransmitted_change_is_applied_once(
     cluster: Cluster, store: kvstore.Store, case: Case, is_executed: bool, is_changed: bool
 ) -> None:

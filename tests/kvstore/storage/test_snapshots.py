@@ -307,6 +307,7 @@ def _write_and_finish(receiver: ReceivedSnapshotFile, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("mask", [0x01, 0xFF])
+@pytest.mark.slow_repetitions
 def test_changed_byte_is_detected(mask: int) -> None:
     for offset in range(len(THIRD_BYTES)):
         disk = FaultyDisk(1)

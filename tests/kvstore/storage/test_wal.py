@@ -315,6 +315,7 @@ def test_failure_of_any_call(
 
 
 @pytest.mark.parametrize("copy_on_write", [False, True])
+@pytest.mark.slow_repetitions
 def test_disk_full_at_any_size(*, copy_on_write: bool) -> None:
     """Each step is atomic, and can be retried once there is space."""
     for capacity in range(0, 5 * 4096, 600):

@@ -209,6 +209,7 @@ def call_core(case: Case, pieces: list[bytes]) -> int:
 
 
 @every_case
+@pytest.mark.slow_repetitions
 def test_core_with_data_split_at_every_byte(case: Case) -> None:
     for trailing_data in TRAILING_DATA:
         data = case.stream + trailing_data

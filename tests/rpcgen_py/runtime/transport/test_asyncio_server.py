@@ -304,6 +304,7 @@ except KeyboardInterrupt:
 
 @pytest.mark.parametrize("signal_name", ["SIGTERM", "SIGINT"])
 @pytest.mark.parametrize("arg", ["", "wait"])
+@pytest.mark.slow_repetitions
 def test_signal_during_call_ends_program(arg: str, signal_name: str) -> None:
     process = subprocess.run(
         [sys.executable, "-c", SIGNAL_DURING_CALL, arg, signal_name], timeout=60, check=False

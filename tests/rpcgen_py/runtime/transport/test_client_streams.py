@@ -246,6 +246,7 @@ def test_broken_connection_is_replaced(connect: Connecting) -> None:
         assert invoke(client, ECHO, bytes(MIB)) == bytes(MIB)  # sent in one write
 
 
+@pytest.mark.slow_repetitions
 def test_partly_read_call_is_not_executed(connect: Connecting) -> None:
     def read_a_part(sock: socket.socket) -> None:
         sock.recv(65536)
@@ -357,6 +358,7 @@ def new_handler(module: Any, kind: str) -> Any:
 
 
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
+@pytest.mark.slow_repetitions
 def test_max_length_allows_larger_messages(large: Any, kind: str) -> None:
     data = bytes(LARGE_LENGTH)
 

@@ -85,6 +85,7 @@ def needs(name: str) -> pytest.MarkDecorator:
 
 @needs("gevent")
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
+@pytest.mark.slow_repetitions
 def test_server_and_clients_under_gevent(transport: str) -> None:
     """Run a server under gevent. Idle clients must not occupy workers, and timeouts must work."""
     assert run(UNDER_GEVENT, f"{transport}://127.0.0.1:0") == "done\n"
