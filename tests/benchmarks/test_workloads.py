@@ -7,9 +7,10 @@ from contextlib import contextmanager
 
 from benchmarks.workloads.run import Rates, measure_all
 
-PROGRAM = (
-    '[ $1$0 != lease30 ] || { printf "Traceback\\ntoo many requests\\n" >&2; exit 1; }; echo $0'
-)
+PROGRAM = """
+[ "$0 $1" != "30 lease" ] || { printf "Traceback\\ntoo many requests\\n" >&2; exit 1; }
+echo $0
+"""
 
 
 def test_failed_row_has_reason_and_later_rows_get_new_clusters() -> None:
