@@ -145,13 +145,12 @@ def test_copy_is_rejected_while_node_runs(tmp_path: Path, role: str) -> None:
             assert COPY_MESSAGE in alarm_messages(cluster, node)
             assert not is_serving(copy)
             # A copy that has missed entries cannot take over, even after the original crashed.
-            original.kill()
+            assert COPY_MESSAGE in original.kill()
             original.start()
             assert within(30, lambda: is_serving(original))
             copy.stop()
         put(cluster, "after")
         assert within(60, lambda: not alarm_messages(cluster, node))
-        assert COPY_MESSAGE in original.stop()
 
 
 @pytest.mark.slow
