@@ -134,6 +134,11 @@ SCENARIOS: dict[str, tuple[dict[str, str], set[str]]] = {
         {f'kvd_requests_total{{{B},procedure="KV_PUT",code="no_quorum"}}': "0+100x40"},
         {"KvdRequestsFail"},
     ),
+    "too many leases": (
+        {f'kvd_limit_reached_total{{{B},limit="leases"}}': "0+1x40"},
+        {"KvdLimitReached"},
+    ),
+    "one burst of leases": ({f'kvd_limit_reached_total{{{B},limit="leases"}}': "0x35 99x4"}, set()),
     "little space": ({f"kvd_disk_free_bytes{{{C}}}": "99000000x40"}, {"KvdDiskNearlyFull"}),
     # In the following scenarios, `kind` is the number of a KV_ALARM constant.
     "no space": (

@@ -1,0 +1,49 @@
+"""The limits that callers can reach, and how often they have. See docs/operations/sizing.md.
+
+Like the log, the counts belong to the process.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from enum import Enum
+from math import inf
+from time import monotonic
+from typing import Final
+
+log = logging.getLogger(__name__)
+
+LOG_INTERVAL: Final = 60.0
+"""Minimum number of seconds between two warnings about the same limit."""
+
+
+class Limit(Enum):
+    """A limit of a node. The value tells the operator what happens, and what to do."""
+
+    LEASES = "new leases are rejected; put several keys under one lease, or revoke some"
+    SESSIONS = (
+        "a caller has used a session that the cluster has forgotten to make room for newer ones; "
+        "let programs keep their stores open"
+    )
+    WATCHES = "new watches are rejected; spread them over the nodes, or watch prefixes"
+
+    @property
+    def label(self) -> str:
+        """The name of the limit in the log, the metrics and the documentation."""
+        return self.name.lower()
+
+
+reached_counts: Final[Counter[Limit]] = Counter()
+"""The number of times that each limit was reached."""
+
+_logged_at: Final[dict[Limit, float]] = {}
+
+
+def record_reached(limit: Limit, count: int = 1) -> None:
+    """Count that a limit has delayed, rejected or evicted a caller, and warn the operator."""
+    reached_counts[limit] += count
+    now = monotonic()
+    if now - _logged_at.get(limit, -inf) >= LOG_INTERVAL:
+        _logged_at[limit] = now
+        log.warning("limit reached: %s: %s", limit.label, limit.value)
