@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
@@ -13,6 +14,7 @@ from msgspec import Struct
 from kvstore._generated import command as commands
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv, raft
+from kvstore.engine.engine import future_callback
 from kvstore.engine.errors import NodeError, node_failed_error, stopping_error
 from kvstore.engine.results import Commit, MemberView
 from kvstore.etcd import client as methods
@@ -451,16 +453,17 @@ class EtcdEngine:
                 names.append(name)
         return namespaces_page(names, revision, more=True)
 
-    async def watch(
+    def start_watch(
         self,
         watch: kv.kv_watch_args,
         position: kv.kv_watch_position,
-        deadline: float,
-        end: asyncio.Future[None],
-    ) -> kv.kv_watch_ok:
-        """Wait for events. Implements `Engine.watch`."""
+        callback: Callable[[kv.kv_watch_ok | RequestError], None],
+    ) -> Callable[[], None]:
+        """Start a long poll, and return the function that ends it. See `Engine.start_watch`."""
         keys = KeySpace(self._prefix, watch.header.name_space)
-        return await self._watches.poll(keys, watch, position, deadline, end)
+        end: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._start(self._watches.poll(keys, watch, position, end), callback)
+        return partial(future_callback(end), None)
 
     # ------------------------------------------------------------------ leases and sessions
 

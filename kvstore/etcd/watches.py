@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
+from kvstore.config import MAX_WATCHES
 from kvstore.engine.errors import NodeError
 from kvstore.etcd.client import WATCH, MemberUnavailableError, rejection
 from kvstore.etcd.key_space import MAX
@@ -27,8 +28,8 @@ if TYPE_CHECKING:
 IDLE_TIMEOUT: Final = 5.0
 """Seconds for which a watch stays open without a poll."""
 
-MAX_OPEN: Final = 4096
-"""Maximum number of open watches, idle or not. The service allows as many polls at a time."""
+MAX_OPEN: Final = MAX_WATCHES
+"""Maximum number of open watches, idle or not."""
 
 CATCH_UP_TIMEOUT: Final = 0.5
 """Seconds that a poll with KV_WATCH_NO_WAIT waits for the events that exist already."""
@@ -53,10 +54,9 @@ class EtcdWatches:
         keys: KeySpace,
         arg: kv.kv_watch_args,
         position: kv.kv_watch_position,
-        deadline: float,
         end: asyncio.Future[None],
     ) -> kv.kv_watch_ok:
-        """Wait for events, as `Engine.watch` does. Raises `NodeError`."""
+        """Wait for events, as `Engine.start_watch` does. Raises `NodeError`."""
         # A watch that was idle while its connection broke would not notice that.
         options = self._client.connection_number, keys.root, arg.ranges, arg.flags
         if watches := self._idle.get((*options, position)):
@@ -67,7 +67,7 @@ class EtcdWatches:
             watch = _Watch(self._client, keys, arg, position)
             self._open_count += 1
         try:
-            ok = await watch.poll(arg.limit or kv.KV_EVENTS_MAX, deadline, end)
+            ok = await watch.poll(arg.limit or kv.KV_EVENTS_MAX, end)
         except BaseException:
             self.compacted_revision = max(self.compacted_revision, watch.compacted_revision)
             self._close(watch)
@@ -151,19 +151,18 @@ class _Watch:
         request = pb.WatchRequest(create_request=self._create)
         self._responses = self._client.stream(WATCH, request)
 
-    async def poll(self, limit: int, deadline: float, end: asyncio.Future[None]) -> kv.kv_watch_ok:
-        """Return the next events, at most `limit`, or none at the deadline, or if `end` is done."""
+    async def poll(self, limit: int, end: asyncio.Future[None]) -> kv.kv_watch_ok:
+        """Return the next events, at most `limit`, or none once `end` is done."""
         now, no_wait = asyncio.get_running_loop().time, self._flags & kv.KV_WATCH_NO_WAIT
-        if no_wait:
-            deadline = min(deadline, now() + CATCH_UP_TIMEOUT)
+        deadline = now() + CATCH_UP_TIMEOUT
         while not self._events:
             is_current = self._next_revision > self._created_revision
-            if end.done() or now() >= deadline or (no_wait and is_current):
+            if end.done() or (no_wait and (is_current or now() >= deadline)):
                 break
             if self._reading is None:
                 self._reading = asyncio.ensure_future(anext(self._responses, None))
-            futures = self._reading, end
-            await asyncio.wait(futures, timeout=deadline - now(), return_when=FIRST_COMPLETED)
+            timeout = deadline - now() if no_wait else None
+            await asyncio.wait((self._reading, end), timeout=timeout, return_when=FIRST_COMPLETED)
             if self._reading.done():
                 response = self._reading.result()
                 self._reading = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, Final, Protocol
 
 from kvstore._generated import kv
@@ -9,6 +10,8 @@ from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import bounds, covers
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from kvstore.mvcc.keyspace import Bounds, ChangeHistory
 
 WATCH_FLAGS: Final = (
@@ -17,6 +20,9 @@ WATCH_FLAGS: Final = (
 
 MAX_COMPARISONS: Final = 20_000
 """Maximum number of comparisons between changes and ranges for one reply."""
+
+MAX_VERSION_STEPS: Final = 1000
+"""Maximum number of keys and versions to visit instead of reading all changes."""
 
 
 class EventHistory(Protocol):
@@ -28,6 +34,11 @@ class EventHistory(Protocol):
 
     def at(self, key: bytes, revision: int) -> kv.kv_item | None:
         """Return the item of `key` at `revision`, or None if it did not exist."""
+
+    def changed_revisions(
+        self, spans: Iterable[Bounds], first: int, max_steps: int
+    ) -> list[int] | None:
+        """Return the revisions from `first` on that changed keys in `spans`, or None."""
 
 
 def events(
@@ -58,17 +69,14 @@ def events(
     remaining_changes = MAX_COMPARISONS // max(len(spans), 1)
     matches: list[kv.kv_event] = []
     size = 0
-    for change_revision, items in history_source.history.between(first, revision):
+    for change_revision, items in _changes(history_source, spans, first, revision):
         first_offset = position.offset if change_revision == first else 0
         for offset in range(first_offset, len(items)):
             event = _event(history_source, items[offset], spans, flags)
             if event is not None:
-                versions = (event.item, event.previous)
-                size += sum(
-                    len(version.key) + len(version.value)
-                    for version in versions
-                    if version is not None
-                )
+                size += len(event.item.key) + len(event.item.value)
+                if event.previous is not None:
+                    size += len(event.previous.key) + len(event.previous.value)
             # The first event always fits.
             is_full = matches and (len(matches) == limit or size > kv.KV_REPLY_MAX)
             if not remaining_changes or (event is not None and is_full):
@@ -77,10 +85,25 @@ def events(
             remaining_changes -= 1
             if event is not None:
                 matches.append(event)
-    next_position = kv.kv_watch_position(revision=max(first, revision + 1), offset=0)
     if first > revision:  # the watch starts in the future, so keep its position
-        next_position = kv.kv_watch_position(revision=first, offset=position.offset)
-    return kv.kv_watch_ok(events=tuple(matches), next=next_position)
+        return kv.kv_watch_ok((), kv.kv_watch_position(first, position.offset))
+    return kv.kv_watch_ok(tuple(matches), kv.kv_watch_position(revision + 1, offset=0))
+
+
+def _changes(
+    history_source: EventHistory, spans: list[Bounds], first: int, last: int
+) -> Iterable[tuple[int, tuple[kv.kv_item, ...]]]:
+    """Return the revisions from `first` to `last` that changed keys in `spans`, and maybe others.
+
+    A watch that comes from another node, or whose program was busy, is far behind. If it has few
+    keys, their versions show which revisions to read.
+    """
+    history, max_steps = history_source.history, min(last - first, MAX_VERSION_STEPS)
+    if spans and max_steps > 1:
+        revisions = history_source.changed_revisions(spans, first, max_steps)
+        if revisions is not None:
+            return chain.from_iterable(history.between(number, number) for number in revisions)
+    return history.between(first, last)
 
 
 def _event(

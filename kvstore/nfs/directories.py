@@ -112,7 +112,7 @@ class Directories:
                     self._assume_all_changed(revision)
                     break
                 try:
-                    page = await self._store.events(self._next_change)
+                    page = self._store.events(self._next_change)
                 except RequestError as error:
                     if error.code != kv.KV_COMPACTED:
                         raise

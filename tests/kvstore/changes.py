@@ -13,6 +13,7 @@ import msgspec
 from kvstore._generated import command as commands
 from kvstore._generated import kv
 from kvstore.mvcc.log_commands import ANY_POLICY
+from kvstore.service.in_process_calls import HEADER
 
 Change = commands.command_change
 
@@ -53,6 +54,14 @@ def range_op(keys: kv.kv_key_range = EVERYTHING, **fields: Any) -> kv.kv_range_o
 
 
 # ---------------------------------------------------------------------- key changes
+
+
+def watch_args(
+    *ranges: kv.kv_key_range, limit: int = 0, flags: int = 0, namespace: bytes = b""
+) -> kv.kv_watch_args:
+    """Return the arguments of a watch, for a node that gets the position separately."""
+    header = msgspec.structs.replace(HEADER, name_space=namespace)
+    return kv.kv_watch_args(header, ranges, kv.kv_watch_position(0, 0), limit, 0, flags)
 
 
 def put_op(key: bytes, value: bytes = b"", lease: int = 0, flags: int = 0) -> kv.kv_put_op:

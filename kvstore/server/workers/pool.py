@@ -19,6 +19,7 @@ from msgspec.json import Decoder
 
 from kvstore._generated import kv
 from kvstore.peers.connection import PEER_RECORD_MAX
+from kvstore.server.event_loop import MAX_CALLS
 from kvstore.server.listeners import accepted_flavors
 from kvstore.server.workers.channel import (
     AssignConnection,
@@ -100,6 +101,7 @@ class WorkerPool:
         self._relays = AsyncServer(
             max_record=PEER_RECORD_MAX,
             max_connections=self._connections_per_worker * max(options.workers, 1),
+            max_queued_total=MAX_CALLS,
             flavors=accepted_flavors(options.keytab),
         )
         self.add = self._relays.add

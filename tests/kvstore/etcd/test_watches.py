@@ -50,8 +50,9 @@ async def poll(watches: EtcdWatches, position: kv.kv_watch_position, **fields: A
     """Poll once, and wait for at most 0.1 s. `fields` are those of the arguments."""
     loop = asyncio.get_running_loop()
     arg = arguments("KV_WATCH", position=position, **{"flags": 0} | fields)
-    deadline, end = loop.time() + 0.1, loop.create_future()
-    return await watches.poll(KeySpace("/kv/"), arg, position, deadline, end)
+    end = loop.create_future()
+    loop.call_later(0.1, end.set_result, None)
+    return await watches.poll(KeySpace("/kv/"), arg, position, end)
 
 
 async def test_quiet_watch_advances_with_reports() -> None:

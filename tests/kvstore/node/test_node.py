@@ -150,23 +150,12 @@ async def test_stop_finishes_pending_changes(tmp_path: Path) -> None:
         assert node.state_machine.keys == 50
 
 
-async def test_watch_waits_until_revision_or_deadline(tmp_path: Path) -> None:
-    async with serving(tmp_path, max_waiting_reads=1) as node:
-        watch = asyncio.create_task(node.wait_events(1, soon()))
-        await asyncio.sleep(0)
-        code, _ = await error_codes(node.wait_events(2, soon()))
-        assert code == kv.KV_BUSY
+async def test_revision_that_no_node_has_is_rejected(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
         await change(node, b"key")
-        await watch
         await node.wait_until_current(read_call(soon()), 1)
         code, _ = await error_codes(node.wait_until_current(read_call(soon()), 2))
         assert code == kv.KV_FUTURE_REVISION
-        await node.wait_events(2, soon(0.05))
-        # The expired watch has freed its slot.
-        watch = asyncio.create_task(node.wait_events(2, soon()))
-        await asyncio.sleep(0)
-        await change(node, b"key")
-        await watch
 
 
 THREE_MEMBERS = InitialCluster(

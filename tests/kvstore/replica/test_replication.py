@@ -19,8 +19,7 @@ from kvstore.mvcc.command_results import POLICY_CHANGED, ErrorResult, PutDone
 from kvstore.mvcc.keyspace import Keyspace
 from kvstore.mvcc.log_commands import decode, replace_policy
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.replica.waiter import NEVER
-from tests.kvstore.changes import as_command, prefix, put_op, range_op, txn
+from tests.kvstore.changes import as_command, prefix, put_op, range_op, txn, watch_args
 from tests.kvstore.records import member_change
 from tests.kvstore.replica.group import MS, SECOND, Group, Member, delete, put
 
@@ -280,11 +279,12 @@ def test_consecutive_changes_are_sent_in_batches() -> None:
     committed_at: dict[int, int] = {}
     delays: list[int] = []
 
-    def watch(member: Member, revision: int = 0) -> None:
-        if revision:
+    def watch(member: Member, result: Any = None) -> None:
+        revision = member.replica.state_machine.revision
+        if result is not None:
             delays.append(group.now - committed_at.get(revision, group.now))
-        next_revision = member.replica.state_machine.revision + 1
-        member.replica.wait_for_revision(next_revision, NEVER, partial(watch, member))
+        position = kv.kv_watch_position(revision + 1, offset=0)
+        member.replica.start_watch(watch_args(), position, partial(watch, member))
 
     for member in group.followers():
         watch(member)

@@ -6,15 +6,15 @@ import asyncio
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore._generated import kv
-from kvstore.service import watches
+from kvstore.service import watch_quota, watches
 from kvstore.service.kv_service import KvService
-from rpcgen_py import connect_async
 from tests.kvstore.changes import single
 from tests.kvstore.cluster import eventually
 from tests.kvstore.service.calls import Calls, arguments, header
-from tests.kvstore.service.fake_node import ITEM, FakeNode, call_service, client_of, serving
+from tests.kvstore.service.fake_node import ITEM, FakeNode, call_service, client_of
 
 EVENT = kv.kv_event(kind=kv.KV_EVENT_PUT, item=ITEM, previous=None)
 
@@ -33,12 +33,12 @@ async def test_new_watch_skips_acknowledged_changes() -> None:
     node = FakeNode()
     async with client_of(KvService(node)) as client:
         pending = asyncio.ensure_future(client.KV_WATCH(watch()))
-        await eventually(lambda: bool(node.state_machine.watched_revisions))
+        await eventually(lambda: node.state_machine.store.on_change is not None)
         # One read of the newest state: it has no maximum age and no minimum revision.
         assert node.reads == [(kv.KV_LINEARIZABLE, 0, 0)]
-        await node.change()
-        await node.change()
-        await node.change(EVENT)
+        node.change()
+        node.change()
+        node.change(EVENT)
         ok = (await pending).result.ok
         assert (ok.events, ok.next.revision) == ((EVENT,), 13)  # revision 9, three changes, plus 1
 
@@ -55,23 +55,57 @@ async def test_stopping_node_returns_next_position() -> None:
         assert (await client.KV_WATCH(watch(revision=20))).result.ok.next.revision == 20
 
 
-async def test_number_of_watches_is_limited() -> None:
-    service = KvService(FakeNode())
-    service.watches = watches.Watches(FakeNode(), max_watches=3)
-    async with serving(service) as (address,), await connect_async(address) as connection:
-        client = Calls(kv.KV_V1, connection)
-        other_connection = await connect_async(address)
-        other_client = Calls(kv.KV_V1, other_connection)
-        pending = [
-            asyncio.ensure_future(other_client.KV_WATCH(watch(revision=20))) for _ in range(3)
-        ]
-        await eventually(lambda: service.watches.count == 3)
-        reply = await client.KV_WATCH(watch(revision=20))
-        assert reply.result.code == kv.KV_BUSY
-        assert reply.result.error.retry_after_ms > 0
-        await other_connection.close()
-        await asyncio.gather(*pending, return_exceptions=True)
-        await eventually(lambda: service.watches.count == 0)
+def limited_service(max_watches: int) -> tuple[KvService, FakeNode]:
+    node = FakeNode()
+    service = KvService(node)
+    service.watches = watches.Watches(node, max_watches)
+    return service, node
+
+
+def start(client: Calls, key: bytes = b"k", revision: int = 10) -> asyncio.Future[Any]:
+    """Start a poll that waits for the next change of a fake node."""
+    arg = replace(watch(revision, wait_ms=50_000), ranges=(single(key),))
+    return asyncio.ensure_future(client.KV_WATCH(arg))
+
+
+async def test_full_node_rejects_only_new_watches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch_quota, "KEEP_TIME", 3600.0)
+    service, node = limited_service(2)
+    async with client_of(service) as client:
+        old, idle = start(client), start(client, b"idle")
+        await eventually(lambda: service.watches.count == 2)
+        node.change(EVENT)
+        revision = (await old).result.ok.next.revision
+        result = (await start(client, b"new", revision)).result  # between two polls of the old one
+        assert (result.code, result.error.retry_after_ms) == (kv.KV_BUSY, 500)
+        assert "limit of 2;" in result.error.message
+        assert (await client.KV_WATCH(watch(4, flags=kv.KV_WATCH_NO_WAIT))).result.code == kv.KV_OK
+        old = start(client, revision=revision)
+        await eventually(lambda: service.watches.count == 2)
+        service.stop()
+        assert [(await poll).result.code for poll in (old, idle)] == [kv.KV_OK] * 2
+
+
+async def test_place_of_watch_that_does_not_continue_is_freed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(watch_quota, "KEEP_TIME", 0.0)
+    monkeypatch.setattr(watches, "CHECK_INTERVAL", 0.001)
+    service, _ = limited_service(1)
+    async with client_of(service) as client, asyncio.timeout(30):
+        for key in (b"first", b"second"):
+            arg = replace(watch(10, wait_ms=1), ranges=(single(key),))
+            while (await client.KV_WATCH(arg)).result.code == kv.KV_BUSY:
+                pass
+
+
+async def test_watch_with_long_keys_counts_several_times() -> None:
+    service, _ = limited_service(4)
+    async with client_of(service) as client:
+        long = start(client, bytes(3 * watch_quota.WATCH_SIZE))
+        assert (await start(client)).result.code == kv.KV_BUSY
+        service.stop()
+        assert (await long).result.code == kv.KV_OK
 
 
 @pytest.mark.parametrize(
