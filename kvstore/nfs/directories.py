@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
@@ -74,7 +73,6 @@ class Directories:
         """An upper bound on the last change of any directory not in `_last_changes`."""
         self._next_change = kv.kv_watch_position(revision=1, offset=0)
         """The position of the first change that is not yet reflected in the two fields above."""
-        self._lock = asyncio.Lock()
 
     async def find(self, path: bytes, *, is_confirmed: bool = False) -> CachedFile | None:
         """Return a directory, or None if there is none.
@@ -85,7 +83,7 @@ class Directories:
         last_change = 0
         revision, created = self._lookups.get(path, (-1, None))
         if is_confirmed:
-            last_change = await self.last_change(path, self._store.engine.state_machine.revision)
+            last_change = self.last_change(path, self._store.engine.state_machine.revision)
         if not is_confirmed or last_change > revision:
             page = await self._store.range(
                 path, prefix_end(path), limit=1, is_confirmed=is_confirmed
@@ -94,7 +92,7 @@ class Directories:
             # The root directory exists even without keys.
             created = None if path and first is None else _created_revision(path, first)
             self._lookups[path] = page.revision, created
-            last_change = await self.last_change(path, page.revision)
+            last_change = self.last_change(path, page.revision)
         if created is None:
             return None
         record = await self._store.get(attributes.record_key(path), is_confirmed=True)
@@ -102,29 +100,26 @@ class Directories:
 
     # ------------------------------------------------------------------ times
 
-    async def last_change(self, path: bytes, revision: int) -> int:
+    def last_change(self, path: bytes, revision: int) -> int:
         """Return the last revision up to `revision` that may have changed a directory's entries."""
-        if self._next_change.revision > revision:
-            return self._last_changes.get(path, self._other_last_change)
-        async with self._lock:
-            while self._next_change.revision <= revision:
-                if revision - self._next_change.revision > _MAX_REVISIONS:
-                    self._assume_all_changed(revision)
-                    break
-                try:
-                    page = self._store.events(self._next_change)
-                except RequestError as error:
-                    if error.code != kv.KV_COMPACTED:
-                        raise
-                    self._assume_all_changed(revision)
-                    break
-                for event in page.events:
-                    # Only created and deleted keys change the entries of a directory.
-                    if event.kind == kv.KV_EVENT_DELETE or event.item.key_version == 1:
-                        self._record_change(event.item)
-                if page.next == self._next_change:  # this node does not have the events yet
-                    return revision
-                self._next_change = page.next
+        while self._next_change.revision <= revision:
+            if revision - self._next_change.revision > _MAX_REVISIONS:
+                self._assume_all_changed(revision)
+                break
+            try:
+                page = self._store.events(self._next_change)
+            except RequestError as error:
+                if error.code != kv.KV_COMPACTED:
+                    raise
+                self._assume_all_changed(revision)
+                break
+            for event in page.events:
+                # Only created and deleted keys change the entries of a directory.
+                if event.kind == kv.KV_EVENT_DELETE or event.item.key_version == 1:
+                    self._record_change(event.item)
+            if page.next == self._next_change:  # this node does not have the events yet
+                return revision
+            self._next_change = page.next
         return self._last_changes.get(path, self._other_last_change)
 
     def _assume_all_changed(self, revision: int) -> None:
@@ -273,7 +268,7 @@ class Directories:
             if item is None or names.is_directory(item_path):
                 files.append(
                     CachedFile(
-                        item_path, await self.last_change(item_path, keys.revision), file_attributes
+                        item_path, self.last_change(item_path, keys.revision), file_attributes
                     )
                 )
             else:
