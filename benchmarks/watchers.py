@@ -28,10 +28,10 @@ WAIT_MS = 55_000
 POLLS_PER_CONNECTION = 500
 
 NOTE = """\
-One node. Each watcher is a series of calls of KV_WATCH for a prefix, as a client in C makes them. In
-the first row, each has its own connection, as in a fleet of programs, and all get the same events.
-In the others, 64 tasks put values of 256 bytes under other prefixes. Each figure is the median of
-several rounds."""
+One node. Each watcher is a series of calls of KV_WATCH for a prefix, as a client in C makes them.
+In the first row, each has its own connection, as in a fleet of programs, and all get the same
+events. In the others, 64 tasks put values of 256 bytes under other prefixes. Each figure is the
+median of several rounds."""
 
 Poll = Callable[[int], Awaitable[Any]]
 """A function that waits for the events from a revision on."""
