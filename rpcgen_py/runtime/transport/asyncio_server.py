@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.address import Address, Transport
     from rpcgen_py.runtime.context import Peer
     from rpcgen_py.runtime.server_core import Call, Dispatcher, Handler
-    from rpcgen_py.runtime.transport.limits import ServerOptions
+    from rpcgen_py.runtime.transport.limits import LimitName, ServerOptions
     from rpcgen_py.runtime.transport.listeners import Listener
     from rpcgen_py.runtime.transport.server_datagrams import Source
 
@@ -91,6 +91,15 @@ class AsyncServer:
     longest, if it has been idle for at least `evict_after` seconds. Otherwise it closes the new
     one. It stops reading from a connection while `max_queued` of its calls are in progress. While
     `max_queued_total` calls are in progress overall, each connection is limited to one at a time.
+    While their arguments take `max_buffered` bytes, that call must be small. If incomplete calls or
+    unread replies take as much, the server closes the connection that has most of them. It calls
+    `on_limit` with the name of each limit that delays or closes a connection.
+
+    With `evict_active`, a new connection always gets in. If none is idle, the server closes the one
+    that has gone longest without a call or a reply, even if a call is in progress. A handler can
+    set `context.state[TRUSTED]`. The server then never closes that connection for a new one, and
+    the calls of others never keep it from starting one.
+
     The other arguments are those of `Server`.
 
     Several processes can serve the same addresses. Call `asyncio.run(server.listen(...))` in the
@@ -110,6 +119,8 @@ class AsyncServer:
         max_connections: int = 4096,
         max_queued: int = 1024,
         max_queued_total: int = 8192,
+        evict_active: bool = False,
+        on_limit: Callable[[LimitName], object] = lambda _: None,
         dispatcher: Dispatcher | None = None,
         **options: Unpack[ServerOptions],
     ) -> None:
@@ -122,6 +133,8 @@ class AsyncServer:
             max_connections=max_connections, max_queued=max_queued, **options
         )
         self._max_queued_total = max_queued_total
+        self._evict_active = evict_active
+        self._on_limit = on_limit
         self._dispatcher = dispatcher
         self._listeners: list[Listener] = []
         self._acceptors: list[ConnectionAcceptor] = []
@@ -214,7 +227,7 @@ class AsyncServer:
             runner = HandlerRunner(
                 self._dispatcher or self._core, self._limits, self._max_queued_total, loop
             )
-            self._connections = Connections(runner)
+            self._connections = Connections(runner, self._on_limit, evict_active=self._evict_active)
             self._tick(self._connections)
             for listener in self._listeners:
                 self._serve_listener(listener, self._connections)

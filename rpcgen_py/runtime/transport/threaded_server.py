@@ -20,7 +20,7 @@ from rpcgen_py.runtime.transport.limits import (
     HandlerSemaphore,
     HandshakeQueue,
     IdleEvictor,
-    SendQuota,
+    MemoryQuota,
     check_counts,
     check_transport,
     document_options,
@@ -136,7 +136,7 @@ class Server:
             limits,
             HandlerSemaphore(max_workers),
             BufferQuota(limits.max_buffered),
-            SendQuota(limits.max_buffered),
+            MemoryQuota(limits.max_buffered),
             on_close=self._forget,
         )
         self._handshakes = HandshakeQueue(limits.handshake_timeout)

@@ -41,7 +41,12 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.duplicate_request_cache import Key
     from rpcgen_py.runtime.server_core import ServerCore
     from rpcgen_py.runtime.transport.connection import Connection
-    from rpcgen_py.runtime.transport.limits import BufferQuota, HandlerSemaphore, Limits, SendQuota
+    from rpcgen_py.runtime.transport.limits import (
+        BufferQuota,
+        HandlerSemaphore,
+        Limits,
+        MemoryQuota,
+    )
 
 log = rate_limited_logger(__name__)
 
@@ -640,5 +645,5 @@ class SharedState:
     limits: Limits
     handler_semaphore: HandlerSemaphore
     buffer_quota: BufferQuota
-    send_quota: SendQuota[ThreadedServerStream]
+    send_quota: MemoryQuota[ThreadedServerStream]
     on_close: Callable[[ThreadedServerStream], None]
