@@ -21,6 +21,20 @@ LOG_INTERVAL: Final = 60.0
 class Limit(Enum):
     """A limit of a node. The value tells the operator what happens, and what to do."""
 
+    CALLS = "each connection gets one call at a time; send fewer, or check the disks and the CPU"
+    CALLS_PER_CONNECTION = "further calls of a connection wait; let its client send fewer at a time"
+    CALL_BYTES = "large calls wait; send fewer, or check the disks and the network"
+    FORWARDED_CALLS = "further changes wait on this follower; send them to the leader"
+    CONNECTIONS = (
+        "the idlest connection is closed for each new one; spread the clients over the nodes, and "
+        "check ulimit -n"
+    )
+    INCOMPLETE_CALL_BYTES = (
+        "the connection with the largest incomplete call is closed; send fewer large calls at once"
+    )
+    UNREAD_REPLY_BYTES = (
+        "the connection with the most unread replies is closed; let its client read them sooner"
+    )
     LEASES = "new leases are rejected; put several keys under one lease, or revoke some"
     SESSIONS = (
         "a caller has used a session that the cluster has forgotten to make room for newer ones; "

@@ -5,8 +5,8 @@
    no read sees a partial change.
 3. A read needs one of these: a quorum's confirmation that there is no other leader, the leader's
    lease, or the client's consent to a stale read.
-4. All queues are bounded in length and in bytes, and every pending call has a deadline. After the
-   deadline, the reply says whether the change may still happen.
+4. Queues reject no call, so the server must limit the calls in progress. Every pending call has a
+   deadline. After the deadline, the reply says whether the change may still happen.
 5. If a write or sync of the log fails, the node stops, because only a restart can find out what is
    on the disk. If the disk is full, the node waits for space.
 6. After a restart a node waits for an election timeout before it votes or starts an election. It

@@ -1,8 +1,8 @@
 """A scheduler that splits range reads into steps, so that they do not delay other calls.
 
 All ranges are read in the event loop's thread. To keep other calls fast, all ranges share a budget
-of keys per turn (iteration) of the loop. Unfinished ranges wait in a queue. In each turn, the first
-one continues:
+of keys per turn (iteration) of the loop. Unfinished ranges wait in a queue. In each turn, the
+oldest one of the next connection continues:
 
     range ──► is this turn's limit reached? ──no──► first step ──done──► reply
                       │ yes                             │ not done
@@ -15,60 +15,50 @@ one continues:
 
 from __future__ import annotations
 
-from collections import deque
-from typing import TYPE_CHECKING, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from kvstore.engine.errors import busy_error, deadline_error, disconnect_error
+from kvstore.engine.errors import deadline_error, disconnect_error
+from kvstore.node.fair_queue import FairQueue
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
 
     from kvstore._generated import kv
+    from kvstore.engine.engine import ReadCall
     from kvstore.mvcc.ranges import RangeRead
 
-RETRY_AFTER_MS = 200
-"""Milliseconds after which a client should retry if the queue is full."""
 
-
-class _Scan(NamedTuple):
+@dataclass(eq=False, slots=True)
+class _Scan:
     """A range in the queue."""
 
     read: RangeRead
     future: asyncio.Future[kv.kv_range_ok]
-    deadline: float
-    is_cancelled: Callable[[], bool]
+    call: ReadCall
 
 
 class RangeScheduler:
     """The range reads of one event loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, step: int, max_waiting: int) -> None:
-        """Read up to `step` keys per turn; queue up to `max_waiting` ranges."""
+    def __init__(self, loop: asyncio.AbstractEventLoop, step: int) -> None:
+        """Read up to `step` keys per turn."""
         self._loop = loop
         self._step = step
-        self._max_waiting = max_waiting
         self._remaining_keys = step
         """The number of keys that can still be read in this turn."""
         self._is_turn_scheduled = False
-        self._queue: deque[_Scan] = deque()
+        self._queue: FairQueue[_Scan] = FairQueue()
 
-    async def read(
-        self, read: RangeRead, deadline: float, is_cancelled: Callable[[], bool]
-    ) -> kv.kv_range_ok:
+    async def read(self, read: RangeRead, call: ReadCall) -> kv.kv_range_ok:
         """Read a range, and return the result.
 
-        `deadline` is on the loop's clock. `is_cancelled` returns True if the client has
-        disconnected.
-
-        Raises `RequestError`: KV_DEADLINE, KV_BUSY, and KV_TOO_LARGE as `RangeRead.step` does.
+        Raises `RequestError`: KV_DEADLINE, and KV_TOO_LARGE as `RangeRead.step` does.
         """
         if self._remaining_keys and self._read_step(read):
             return read.result()
-        if len(self._queue) >= self._max_waiting:
-            raise busy_error("ranges", RETRY_AFTER_MS)
         future: asyncio.Future[kv.kv_range_ok] = self._loop.create_future()
-        self._queue.append(_Scan(read, future, deadline, is_cancelled))
+        self._queue.add(call.peer, _Scan(read, future, call))
         self._schedule_turn()
         return await future
 
@@ -90,31 +80,25 @@ class RangeScheduler:
             self._loop.call_soon(self._start_turn)
 
     def _start_turn(self) -> None:
-        """Continue the range that has waited longest, in a new turn of the loop."""
+        """Continue the next range, in a new turn of the loop."""
         self._is_turn_scheduled = False
         self._remaining_keys = self._step
-        while self._queue:
-            scan = self._queue.popleft()
-            if scan.future.done():
-                continue
-            if scan.is_cancelled():
-                scan.future.set_exception(disconnect_error())
-            elif scan.deadline <= self._loop.time():
-                error = deadline_error(
-                    activity="the range was read; ask for fewer keys", changes=False
-                )
-                scan.future.set_exception(error)
-            else:
+        while self._queue and self._remaining_keys == self._step:  # until a range has had a step
+            scan = self._queue.take_turn()
+            if not scan.future.done():
                 self._advance(scan)
-                break
-        if self._queue:
-            self._schedule_turn()
+            if scan.future.done():
+                self._queue.remove(scan.call.peer, scan)
 
     def _advance(self, scan: _Scan) -> None:
-        try:
-            if self._read_step(scan.read):
-                scan.future.set_result(scan.read.result())
-            else:
-                self._queue.append(scan)
-        except Exception as error:  # noqa: BLE001 (passed to the caller, who is waiting)
-            scan.future.set_exception(error)
+        if scan.call.cancelled():
+            scan.future.set_exception(disconnect_error())
+        elif scan.call.wait_deadline <= self._loop.time():
+            activity = "the range was read; ask for fewer keys"
+            scan.future.set_exception(deadline_error(activity, changes=False))
+        else:
+            try:
+                if self._read_step(scan.read):
+                    scan.future.set_result(scan.read.result())
+            except Exception as error:  # noqa: BLE001 (passed to the caller, who is waiting)
+                scan.future.set_exception(error)

@@ -53,9 +53,6 @@ if TYPE_CHECKING:
     from kvstore.replica.interfaces import ReplicaInterfaces
     from kvstore.replica.options import ReplicaOptions, SoftwareRelease
 
-RETRY_AFTER_MS: Final = 50
-"""Time after which a client should retry if the queue is full: a few batches."""
-
 _MEMBERSHIP_RETRY_MS: Final = 200
 """Time after which a client should retry a rejected membership change."""
 
@@ -184,7 +181,7 @@ class ProposalQueue:
 
         If no leader is known, the command waits for one, but no longer than an election may take.
 
-        Errors: KV_NOT_LEADER if another node leads, KV_NO_QUORUM, KV_BUSY, KV_NO_SPACE,
+        Errors: KV_NOT_LEADER if another node leads, KV_NO_QUORUM, KV_NO_SPACE,
         KV_TOO_LARGE, KV_DEADLINE, KV_UNAVAILABLE, KV_FAILED. The error's `executed` says whether
         the change may still happen.
         """
@@ -215,14 +212,8 @@ class ProposalQueue:
         error = self._space.check_command(command, size)
         if error is not None:
             raise self._space_error(error)
-        pending = self.pending
-        if pending and (
-            len(pending) >= options.max_proposals
-            or self.pending_bytes + size > options.max_proposal_bytes
-        ):
-            raise busy_error("changes", RETRY_AFTER_MS)
         change = ProposedChange(deadline, callback, command, version, data, wait)
-        pending.append(change)
+        self.pending.append(change)
         self.pending_bytes += size
         replica.on_call_added()
         return change
@@ -245,7 +236,7 @@ class ProposalQueue:
         self._replica.wake()
 
     def queue_internal(self, command: commands.command, on_settled: Callable[[], None]) -> None:
-        """Prepend an internal command to the queue, even if the queue is full."""
+        """Prepend an internal command to the queue."""
         version, encode = self._release.encodings[self._replica.state_machine.feature_level - 1]
         self._put_back(
             [ProposedChange(NEVER, lambda _: on_settled(), command, version, encode(command))]
@@ -574,8 +565,11 @@ class ProposalQueue:
         """Reject changes whose deadline has passed. If leaderless too long, reject all."""
         view = self._view
         # `NEVER` is the latest deadline, so at that time all changes have expired.
-        for change in find_expired(self.pending, NEVER if view.is_leaderless(now) else now):
+        expired_changes = find_expired(self.pending, NEVER if view.is_leaderless(now) else now)
+        for change in expired_changes:
             self._reject_with_timeout(change)
+        if expired_changes:
+            self._drop_answered()
         for logged in find_expired(self._in_log.values(), NEVER if view.has_given_up(now) else now):
             logged.respond(
                 view.timeout_error(
@@ -583,6 +577,17 @@ class ProposalQueue:
                 )
             )
         self.respond()
+
+    def _drop_answered(self) -> None:
+        """Remove the pending changes that have a response, or they pile up while the disk hangs."""
+        changes = [
+            change
+            for change in self.pending
+            if change.callback is not None or change.earlier_call is not None
+        ]
+        self.pending.clear()
+        self.pending_bytes = 0
+        self._put_back(changes)
 
     def _reject_with_timeout(self, change: ProposedChange) -> None:
         change.respond(

@@ -4,6 +4,6 @@
 2. An error is a result with a code, and says whether the change may have happened.
 3. A follower forwards a change to the leader. It retries only if the leader cannot have received
    the change.
-4. The number and size of pending calls are limited. Above the limits, the result is KV_BUSY.
+4. A call waits for its turn until its deadline. The server limits how many calls wait.
 5. A call is counted and logged once, by the node that replies to the client.
 """

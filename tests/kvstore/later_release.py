@@ -105,8 +105,9 @@ class LaterNode(Node):
         deadline: float,
         wait: int,
         callback: Callable[[Commit | NodeError], None],
+        peer: object = None,
     ) -> None:
-        super().start_change(_with_append(command), deadline, wait, callback)
+        super().start_change(_with_append(command), deadline, wait, callback, peer)
 
 
 def _with_append(command: commands.command) -> commands.command:

@@ -196,11 +196,13 @@ class Heartbeat(msgspec.Struct, frozen=True, tag=True):
     """A worker's counters, sent as soon as it is serving and then every second.
 
     `connections` counts open connections. `hits` and `forwarded` count calls since startup.
+    `reached_limits` has the count for the name of each `Limit`, since the last heartbeat.
     """
 
     connections: int
     hits: int
     forwarded: int
+    reached_limits: dict[str, int] = {}
 
 
 ToWorker: TypeAlias = Configure | AssignConnection

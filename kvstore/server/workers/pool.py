@@ -18,9 +18,11 @@ from typing import TYPE_CHECKING, Final
 from msgspec.json import Decoder
 
 from kvstore._generated import kv
+from kvstore.limits import Limit, record_reached
 from kvstore.peers.connection import PEER_RECORD_MAX
 from kvstore.server.event_loop import MAX_CALLS
 from kvstore.server.listeners import accepted_flavors
+from kvstore.server.rpc_server import create_server
 from kvstore.server.workers.channel import (
     AssignConnection,
     Configure,
@@ -32,7 +34,6 @@ from kvstore.server.workers.channel import (
     create_socket_pair,
 )
 from kvstore.service.status import WorkerTotals
-from rpcgen_py.runtime.transport.asyncio_server import AsyncServer
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from kvstore.engine.engine import Engine
     from kvstore.server.options import KvdOptions
     from kvstore.service.kv_service import KvService
+    from rpcgen_py.runtime.transport.asyncio_server import AsyncServer
 
 log = logging.getLogger(__name__)
 
@@ -98,7 +100,7 @@ class WorkerPool:
         self._server = server
         self._slots = [_WorkerSlot() for _ in range(options.workers)]
         self._connections_per_worker = max(max_connections // max(options.workers, 1), 1)
-        self._relays = AsyncServer(
+        self._relays = create_server(
             max_record=PEER_RECORD_MAX,
             max_connections=self._connections_per_worker * max(options.workers, 1),
             max_queued_total=MAX_CALLS,
@@ -266,6 +268,8 @@ class WorkerPool:
             case Heartbeat():
                 slot.is_ready.set()
                 slot.heartbeat, slot.load = message, message.connections
+                for name, count in message.reached_limits.items():
+                    record_reached(Limit[name], count)
                 if slot.segment != self._storage.cache_segment:
                     self._configure(slot)
             case OpenRelay() if len(descriptors) == 1:

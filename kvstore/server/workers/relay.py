@@ -108,6 +108,7 @@ class Relays:
         xid, anonymous = data[start : start + 4], Identity(0, connection.peer)
         # The last 0 is the length limit for results, which are not encoded here.
         call = _ForwardedCall(connection, _PROCEDURE, relay.forward, xid, anonymous, (record,), 0)
+        call.size = len(record)  # so that the server limits the bytes that wait for the node
         if is_new:
             # Run `stop_sending` when the caller disconnects, even if this call has ended by then.
             connection.add_cancel_callback(call, relay.stop_sending)

@@ -14,6 +14,7 @@ import signal
 import socket
 import sys
 import time
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +22,7 @@ from msgspec.json import Decoder
 
 from kvstore.server.event_loop import MAX_CALLS, raise_connection_limit, run_in_loop
 from kvstore.server.logs import configure
+from kvstore.server.rpc_server import create_server
 from kvstore.server.workers.channel import (
     AssignConnection,
     Configure,
@@ -31,10 +33,11 @@ from kvstore.server.workers.channel import (
 from kvstore.server.workers.hot_gets import HotGets, open_segment_reader
 from kvstore.server.workers.relay import Relays
 from kvstore.service.policy import Policy, parse_policy
-from rpcgen_py.runtime.transport.asyncio_server import AsyncServer
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+    from rpcgen_py.runtime.transport.asyncio_server import AsyncServer
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +60,7 @@ class Worker:
         self._stop = asyncio.Event()
         self._node_is_gone = False
         self._server: AsyncServer | None = None
+        self._reached_limits: Counter[str] = Counter()
         self._adoptions: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
@@ -106,7 +110,8 @@ class Worker:
             ids = message.cluster_id, message.node_id
             self._hot_gets = HotGets(*ids, open_reader, clock, policy)
             self._relays = Relays(self._hot_gets, self._channel.send)
-            self._server = AsyncServer(
+            self._server = create_server(
+                on_limit=lambda limit: self._reached_limits.update([limit.name]),
                 dispatcher=self._relays,
                 tls=message.tls,
                 max_record=message.max_record,
@@ -135,7 +140,8 @@ class Worker:
 
     def _send_heartbeat(self, server: AsyncServer) -> None:
         hits, forwarded = self._hot_gets.hits, self._relays.forwarded
-        self._channel.send(Heartbeat(server.connections, hits, forwarded))
+        self._channel.send(Heartbeat(server.connections, hits, forwarded, self._reached_limits))
+        self._reached_limits.clear()
 
 
 def _parse_policy(text: str | None) -> Policy | None:

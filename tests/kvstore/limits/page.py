@@ -1,0 +1,38 @@
+"""The tables of limits in docs/operations/sizing.md. Tests take their numbers from there."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+SECTION = (
+    (Path(__file__).parents[3] / "docs/operations/sizing.md")
+    .read_text("utf-8")
+    .partition("\n## Limits\n")[2]
+)
+
+ROWS = {
+    name: limit
+    for name, limit in re.findall(r"^\| (.+?) \| (.+?) \|", SECTION, re.MULTILINE)
+    if limit != "limit"
+}
+"""The first two cells of each row: its name, and its limit."""
+
+_FACTORS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20}
+
+
+def numbers_in(text: str) -> tuple[int, ...]:
+    """Return the numbers in a text. Sizes are in bytes."""
+    return tuple(
+        int(digits.replace(",", "")) * _FACTORS[unit]
+        for digits, unit in re.findall(r"(\d+(?:,\d{3})*)( [KM]iB)?", text)
+    )
+
+
+def documented(name: str) -> tuple[int, ...]:
+    """Return the numbers of the limit in the row `name`."""
+    return numbers_in(ROWS.get(name) or ROWS[f"`{name}`"])
+
+
+_, FILES, FILES_WITH_WORKERS = numbers_in(re.findall(r"For .* open files.*workers\]", SECTION)[0])
+"""The numbers of open files that a node needs."""
