@@ -1,0 +1,40 @@
+"""Nodes and clients for the tests of limits."""
+
+from __future__ import annotations
+
+import resource
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.kvstore.cluster import Kvd
+from tests.kvstore.limits.crowd import LimitedNode, RawClient
+from tests.kvstore.limits.page import FILES, FILES_WITH_WORKERS
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[LimitedNode]:
+    """Yield a single node that has not reached any limit yet."""
+    with LimitedNode(tmp_path / "node").launched() as running_node:
+        running_node.wait_until_ready()
+        yield running_node
+
+
+@pytest.fixture
+def connect() -> Iterator[Callable[[Kvd], RawClient]]:
+    """Yield a function that connects to a node until the test ends."""
+    with ExitStack() as stack:
+        yield lambda node: stack.enter_context(RawClient(node))
+
+
+@pytest.fixture
+def many_files() -> Iterator[None]:
+    """Allow as many open files as a node has."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < FILES_WITH_WORKERS:
+        pytest.skip(f"needs {FILES_WITH_WORKERS} open files (ulimit -Hn)")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, FILES), hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

@@ -1,0 +1,88 @@
+"""Each limit in sizing.md has the value of the code, and a test that goes beyond it."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from kvstore._generated import kv
+from kvstore.config import NodeConfig
+from kvstore.limits import Limit
+from kvstore.mvcc import command_results
+from kvstore.replica.options import ReplicaOptions
+from kvstore.server import event_loop, rpc_server
+from kvstore.service import forwarding, watches
+from tests.kvstore.limits.page import ROWS, SECTION, documented, numbers_in
+
+CONFIG, OPTIONS = NodeConfig(node_id=1, data_dir=Path()), ReplicaOptions(node=1)
+
+LIMITS: dict[str, tuple[object, ...]] = {
+    "a key": ("test_oversized_field_gets_garbage_args", kv.KV_KEY_MAX),
+    "a value": ("test_oversized_field_gets_garbage_args", kv.KV_VALUE_MAX),
+    "a transaction": ("test_longer_transaction_is_rejected", kv.KV_TXN_MAX),
+    "a request": ("test_request_size_is_limited", kv.KV_REQUEST_MAX),
+    "a change": ("test_change_of_more_keys_is_rejected", kv.KV_CHANGE_KEYS_MAX),
+    "a lease": ("test_keys_of_a_lease_are_limited", command_results.LEASE_KEYS_MAX),
+    "calls_per_connection": (
+        "test_calls_of_a_connection_wait",
+        rpc_server.MAX_CALLS_PER_CONNECTION,
+    ),
+    "calls": ("test_calls_of_all_connections_wait", rpc_server.MAX_CALLS),
+    "call_bytes": ("test_large_calls_wait", rpc_server.MAX_BYTES),
+    "forwarded_calls": ("test_excess_calls_wait_until_their_deadline", forwarding.MAX_CALLS),
+    "changes to ranges, and revocations of leases": (
+        "test_scanning_changes_do_not_block_others",
+        CONFIG.max_scanning_changes,
+    ),
+    "changes in the log": (
+        "test_changes_wait_for_room_in_the_log",
+        OPTIONS.max_in_log,
+        OPTIONS.max_uncommitted_size,
+    ),
+    "reads that wait for a revision": (
+        "test_watch_waits_until_revision_or_deadline",
+        CONFIG.max_waiting_reads,
+    ),
+    "leases": ("test_excess_lease_is_rejected", command_results.LEASES_MAX),
+    "watches": ("test_many_watches_leave_room_for_other_calls", watches.MAX_WATCHES),
+    "sessions": (
+        "test_new_session_replaces_the_idlest",
+        command_results.SESSIONS_MAX,
+        command_results.RESULT_BYTES_MAX,
+    ),
+    "connections": ("test_new_connection_replaces_the_idlest", event_loop.MAX_CONNECTIONS),
+    "incomplete_call_bytes": ("test_largest_incomplete_call_is_dropped", rpc_server.MAX_BYTES),
+    "unread_reply_bytes": ("test_client_with_most_unread_replies_is_dropped", rpc_server.MAX_BYTES),
+    "memory": ("test_writes_are_rejected_when_memory_is_full",),
+    "a call without a deadline": ("test_call_without_a_deadline_ends", CONFIG.default_deadline),
+    "any call": ("test_longer_deadline_is_shortened", CONFIG.max_deadline),
+}
+"""For each row about RPC: the test that reaches the limit, and its numbers in the code."""
+
+
+def test_each_row_has_a_test() -> None:
+    assert {name.strip("`") for name in ROWS} - {"HTTP connections"} == LIMITS.keys()
+    sources = "".join(
+        file.read_text("utf-8") for file in Path(__file__).parents[1].rglob("test_*.py")
+    )
+    assert {test for test, *_ in LIMITS.values()} <= set(re.findall(r"def (test_\w+)", sources))
+
+
+@pytest.mark.parametrize("name", LIMITS)
+def test_row_has_the_numbers_of_the_code(name: str) -> None:
+    assert documented(name) == LIMITS[name][1:]
+
+
+def test_history_has_the_numbers_of_the_code() -> None:
+    (line,) = re.findall(r"\*\*History.*", SECTION)
+    assert numbers_in(line) == (CONFIG.kept_revisions, CONFIG.kept_bytes)
+
+
+def test_named_rows_are_those_of_the_metric() -> None:
+    assert {name for name in ROWS if "`" in name} == {f"`{limit.label}`" for limit in Limit}
+
+
+def test_watches_leave_room_for_other_calls() -> None:
+    assert rpc_server.MAX_CALLS - watches.MAX_WATCHES >= 8 * rpc_server.MAX_CALLS_PER_CONNECTION
