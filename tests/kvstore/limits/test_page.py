@@ -31,7 +31,11 @@ LIMITS: dict[str, tuple[object, ...]] = {
     ),
     "calls": ("test_calls_of_all_connections_wait", rpc_server.MAX_CALLS),
     "call_bytes": ("test_large_calls_wait", rpc_server.MAX_BYTES),
-    "forwarded_calls": ("test_excess_calls_wait_until_their_deadline", forwarding.MAX_CALLS),
+    "forwarded_calls": (
+        "test_excess_calls_wait_until_their_deadline",
+        forwarding.MAX_CALLS,
+        forwarding.MAX_CALLS_PER_CONNECTION,
+    ),
     "changes to ranges, and revocations of leases": (
         "test_scanning_changes_do_not_block_others",
         CONFIG.max_scanning_changes,
