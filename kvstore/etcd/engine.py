@@ -262,7 +262,7 @@ class EtcdEngine:
         deadline: float,
         wait: int,
         callback: Callable[[Commit | NodeError], None],
-        _peer: object,
+        _caller: object,
     ) -> None:
         """Make a change. `callback` gets the result or the error later."""
         self._start(self.propose(command, deadline, wait), callback)

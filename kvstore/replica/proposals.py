@@ -194,7 +194,7 @@ class ProposalQueue:
                 raise self._view.timeout_error("waiting for a leader", executed=kv.KV_EXECUTED_NO)
         elif command.change.kind in RENEWALS:
             self.lease_expiry.prepare_renewal()
-        options, release = self._options, self._release
+        release = self._release
         level = replica.state_machine.feature_level
         if release.level_needed is not None:
             required_level = release.level_needed(command.change)
@@ -203,11 +203,11 @@ class ProposalQueue:
         version, encode = release.encodings[level - 1]
         data = encode(command)
         size = len(data)
-        if size > options.max_entry_bytes:
+        if size > self._options.max_entry_bytes:
             raise RequestError(
                 kv.KV_TOO_LARGE,
                 f"a change of {size} bytes does not fit into the log, which takes at most "
-                f"{options.max_entry_bytes}",
+                f"{self._options.max_entry_bytes}",
             )
         error = self._space.check_command(command, size)
         if error is not None:

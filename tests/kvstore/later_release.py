@@ -16,6 +16,7 @@ import msgspec
 
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
+from kvstore.engine.engine import Caller
 from kvstore.engine.errors import NodeError
 from kvstore.engine.results import Commit
 from kvstore.mvcc import log_commands
@@ -105,9 +106,9 @@ class LaterNode(Node):
         deadline: float,
         wait: int,
         callback: Callable[[Commit | NodeError], None],
-        peer: object = None,
+        caller: Caller | None = None,
     ) -> None:
-        super().start_change(_with_append(command), deadline, wait, callback, peer)
+        super().start_change(_with_append(command), deadline, wait, callback, caller)
 
 
 def _with_append(command: commands.command) -> commands.command:
