@@ -7,7 +7,6 @@ import gc
 import resource
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from kvstore.config import MAX_WATCHES
 from rpcgen_py.runtime.transport.listeners import BACKLOG
 
 if TYPE_CHECKING:
@@ -23,9 +22,6 @@ the collector would run every few dozen calls, and take longer the more keys the
 """
 
 MAX_CONNECTIONS: Final = 4096
-
-MAX_CALLS: Final = MAX_WATCHES + 8192
-"""Number of calls in progress from which each connection gets only one at a time."""
 
 RESERVED_DESCRIPTORS: Final = 1280 + 2 * BACKLOG
 """File descriptors reserved for everything other than RPC clients.

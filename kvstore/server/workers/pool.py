@@ -20,7 +20,6 @@ from msgspec.json import Decoder
 from kvstore._generated import kv
 from kvstore.limits import Limit, record_reached
 from kvstore.peers.connection import PEER_RECORD_MAX
-from kvstore.server.event_loop import MAX_CALLS
 from kvstore.server.listeners import accepted_flavors
 from kvstore.server.rpc_server import create_server
 from kvstore.server.workers.channel import (
@@ -103,7 +102,6 @@ class WorkerPool:
         self._relays = create_server(
             max_record=PEER_RECORD_MAX,
             max_connections=self._connections_per_worker * max(options.workers, 1),
-            max_queued_total=MAX_CALLS,
             flavors=accepted_flavors(options.keytab),
         )
         self.add = self._relays.add

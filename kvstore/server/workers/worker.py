@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.json import Decoder
 
-from kvstore.server.event_loop import MAX_CALLS, raise_connection_limit, run_in_loop
+from kvstore.server.event_loop import raise_connection_limit, run_in_loop
 from kvstore.server.logs import configure
 from kvstore.server.rpc_server import create_server
 from kvstore.server.workers.channel import (
@@ -116,7 +116,6 @@ class Worker:
                 tls=message.tls,
                 max_record=message.max_record,
                 max_connections=min(message.max_connections, self._max_connections),
-                max_queued_total=MAX_CALLS,
             )
         else:
             self._hot_gets.set_policy(policy)

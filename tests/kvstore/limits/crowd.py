@@ -32,8 +32,10 @@ _RESULTS = 24
 class RawClient:
     """A connection that, like a client in C, repeats nothing and never connects again."""
 
-    def __init__(self, node: Kvd) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", node.port), READY_WITHIN)
+    def __init__(self, node: Kvd, source: str = "") -> None:
+        """Connect, from the address `source` if there is one."""
+        own_address = (source, 0) if source else None
+        self.socket = socket.create_connection(("127.0.0.1", node.port), READY_WITHIN, own_address)
         self._xid = 0
 
     def __enter__(self) -> Self:

@@ -8,12 +8,13 @@ from pathlib import Path
 import pytest
 
 from kvstore._generated import kv
-from kvstore.config import NodeConfig
+from kvstore.config import MAX_WATCHES, NodeConfig
 from kvstore.limits import Limit
 from kvstore.mvcc import command_results
 from kvstore.replica.options import ReplicaOptions
 from kvstore.server import event_loop, rpc_server
-from kvstore.service import forwarding, watches
+from kvstore.service import forwarding
+from kvstore.service.watch_quota import CALLER_SHARE
 from tests.kvstore.limits.page import ROWS, SECTION, documented, numbers_in
 
 CONFIG, OPTIONS = NodeConfig(node_id=1, data_dir=Path()), ReplicaOptions(node=1)
@@ -45,12 +46,8 @@ LIMITS: dict[str, tuple[object, ...]] = {
         OPTIONS.max_in_log,
         OPTIONS.max_uncommitted_size,
     ),
-    "reads that wait for a revision": (
-        "test_watch_waits_until_revision_or_deadline",
-        CONFIG.max_waiting_reads,
-    ),
     "leases": ("test_excess_lease_is_rejected", command_results.LEASES_MAX),
-    "watches": ("test_many_watches_leave_room_for_other_calls", watches.MAX_WATCHES),
+    "watches": ("test_excess_watch_is_rejected", MAX_WATCHES, MAX_WATCHES * CALLER_SHARE),
     "sessions": (
         "test_new_session_replaces_the_idlest",
         command_results.SESSIONS_MAX,
@@ -89,4 +86,4 @@ def test_named_rows_are_those_of_the_metric() -> None:
 
 
 def test_watches_leave_room_for_other_calls() -> None:
-    assert rpc_server.MAX_CALLS - watches.MAX_WATCHES >= 8 * rpc_server.MAX_CALLS_PER_CONNECTION
+    assert rpc_server.MAX_CALLS - MAX_WATCHES >= 8 * rpc_server.MAX_CALLS_PER_CONNECTION

@@ -12,8 +12,8 @@ import kvstore
 from kvstore._generated import kv
 from rpcgen_py.runtime.errors import GarbageArgumentsError
 from rpcgen_py.runtime.transport.client import connect
-from tests.kvstore.changes import delete_op, prefix, put_op, range_op, single, txn_op
-from tests.kvstore.cluster import Kvd, within
+from tests.kvstore.changes import delete_op, prefix, put_op, range_op, txn_op
+from tests.kvstore.cluster import Kvd
 from tests.kvstore.service.calls import PROCEDURES, ZERO_HEADER, Calls, arguments, header
 
 
@@ -143,43 +143,6 @@ def test_oversized_field_gets_garbage_args(kvd: Kvd, field: str) -> None:
         with pytest.raises(GarbageArgumentsError):
             connection.call(procedure, packed.replace(encoded_length + longest, longer), 5.0)
         assert connection.call(procedure, packed, 5.0).result.code == kv.KV_OK
-
-
-def watch(wait_ms: int) -> kv.kv_watch_args:
-    """Return the arguments of a watch for a key that never changes."""
-    return arguments(
-        "KV_WATCH",
-        head=header(deadline_ms=wait_ms + 1000),
-        ranges=(single(b"quiet"),),
-        wait_ms=wait_ms,
-        flags=0,
-    )
-
-
-@pytest.mark.slow
-def test_many_watches_leave_room_for_other_calls(kvd: Kvd) -> None:
-    with kvstore.connect(kvd.server) as store, connect(f"tcp://{kvd.server}") as connection:
-        client = Calls(kv.KV_V1, connection)
-
-        def watch_code() -> int:
-            return client.KV_WATCH(watch(10)).result.code
-
-        busy_connections = [connect(f"tcp://{kvd.server}") for _ in range(4)]
-        try:
-            watches = [
-                busy_connection.submit(PROCEDURES["KV_WATCH"], watch(20_000))
-                for busy_connection in busy_connections
-                for _ in range(500)
-            ]
-            assert watches[-1].result(30).result.code == kv.KV_BUSY  # the server has read them all
-            assert watch_code() == kv.KV_BUSY
-            store.put("k", "v")
-            item = store.get("k")
-            assert item.value == b"v"
-        finally:
-            for busy_connection in busy_connections:
-                busy_connection.close()
-        assert within(60, lambda: watch_code() == kv.KV_OK)
 
 
 @pytest.mark.slow
