@@ -158,6 +158,11 @@ class EtcdEngine:
         """True if etcd has had no leader for so long that callers should not wait for one."""
         return not self._status.leader and self._now() - self._leader_time > LEADERLESS_TIMEOUT
 
+    @property
+    def stall_reason(self) -> str:
+        """Always "", because this node has no disk."""
+        return ""
+
     def seconds_with_leader(self) -> float:
         """Return for how many seconds the node has known that etcd has a leader."""
         return self._now() - self._leader_time if self._status.leader else 0.0

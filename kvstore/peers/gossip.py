@@ -221,6 +221,10 @@ class MemberGossip:
                 if member.index >= index:  # otherwise, the report may be about an old copy
                     self._persisted_positions[node] = max(term, member.term), member.index
 
+    def commit_index(self) -> int:
+        """Return the newest committed entry that another member has had on its disk."""
+        return max((index for _, index in self._persisted_positions.values()), default=0)
+
     def _recent_reports(self, node: int, age: int) -> Iterator[raft.member_gossip]:
         """Yield the other members' reports about `node` from the last `age` nanoseconds."""
         oldest = self._clock() - age

@@ -262,6 +262,9 @@ class OtherMembers(Protocol):
     def feature_level(self, node: int) -> int | None:
         """Return the highest feature level that a member supports; None while disconnected."""
 
+    def commit_index(self) -> int:
+        """Return the newest committed entry that another member is known to have on its disk."""
+
     def duplicate_members(self) -> Mapping[int, str]:
         """Return a message for each member whose data directory has a copy in use."""
 
@@ -286,6 +289,10 @@ class NoOtherMembers:
     def feature_level(self, node: int) -> int | None:
         """Return None."""
         return None
+
+    def commit_index(self) -> int:
+        """Return 0."""
+        return 0
 
     def duplicate_members(self) -> Mapping[int, str]:
         """Return an empty mapping."""

@@ -3,20 +3,46 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kvstore.storage.vfs import OsFile, OsVfs
 from tests.kvstore.kvd_with_settings import main
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from tests.kvstore.cluster import Cluster, Kvd
 
 FAULT_SUFFIX = ".fault"
 """The suffix of the fault file. If the file exists, it contains one of the faults below."""
 HANGS, SLOW, NO_BYTES, NO_INODES = "hangs", "slow", "no bytes", "no inodes"
 _SLOW_SYNC = 2.5
 """Seconds that a slow sync takes."""
+
+
+def use_failing_disks(cluster: Cluster, **settings: float) -> None:
+    """Make the nodes run this program when they start. `settings` are fields of `NodeConfig`."""
+    for node in cluster.nodes.values():
+        node.program = [sys.executable, "-m", __name__, json.dumps(settings)]
+
+
+@contextmanager
+def disk_fault(fault: str, *nodes: Kvd) -> Iterator[None]:
+    """Give the disks of these nodes a fault during the block."""
+    files = [node.directory.with_suffix(FAULT_SUFFIX) for node in nodes]
+    for file in files:
+        file.write_text(fault, "utf-8")
+    try:
+        yield
+    finally:
+        for file in files:
+            file.unlink()
 
 
 def inject_faults(file: Path) -> None:

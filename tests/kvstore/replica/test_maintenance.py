@@ -13,10 +13,18 @@ from kvstore.engine.errors import no_space_error
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.replica.compaction import Retention
 from kvstore.replica.interfaces import HashedRange
-from kvstore.replica.maintenance import Maintenance, MaintenanceOptions, next_feature_level
+from kvstore.replica.maintenance import (
+    STALL_NS,
+    Maintenance,
+    MaintenanceOptions,
+    next_feature_level,
+)
 from kvstore.replica.membership import transfer_candidates
 from tests.kvstore import changes
 from tests.kvstore.replica.group import MS, SECOND, TICK, Group, Member, put
+from tests.simulation.nodes import persisted_commit_index
+
+SLOW_SYNC = 2500 * MS
 
 
 class MaintainedGroup(Group):
@@ -74,6 +82,9 @@ class FakeOtherMembers:
 
     def feature_level(self, node: int) -> int | None:
         return None if node in self._group.away else StateMachine.feature_level_max
+
+    def commit_index(self) -> int:
+        return persisted_commit_index(self._group.nodes.values())
 
     def duplicate_members(self) -> dict[int, str]:
         return self._group.duplicates
@@ -237,6 +248,53 @@ def test_leader_stays_while_most_nodes_are_unhealthy(kind: str, alarm: int) -> N
     assert group.alarms() == [{(alarm, node) for node in group.nodes}] * 3
     leader.crash()
     group.settle()  # an unhealthy leader is better than none
+
+
+def stalled_nodes(group: Group) -> set[int]:
+    return {node for node in group.nodes if group[node].replica.cluster_view.stall_reason}
+
+
+@pytest.mark.parametrize("kind", ["full", "slow"])
+def test_follower_stalls_while_its_disk_keeps_it_behind(kind: str) -> None:
+    group, leader = MaintainedGroup.settled()
+    follower = group.followers()[0]
+    group.run(SECOND)
+    if kind == "full":  # it drops new entries, so its own commit index stays, too
+        follower.space_error = no_space_error("0 bytes are free")
+    else:
+        group.hold_disks(follower)
+    make_unhealthy(group, kind, follower.id)
+    group.change(leader, put(b"k"))
+    read = group.read(follower, seconds=60)
+    group.run(STALL_NS - 2 * TICK)
+    assert (stalled_nodes(group), read) == (set(), [])
+    group.run(4 * TICK)
+    assert stalled_nodes(group) == {follower.id}
+    assert group.wait_for(read).code == kv.KV_UNAVAILABLE
+    follower.space_error = None
+    group.release_disks()
+    group.run(SECOND)
+    assert stalled_nodes(group) == set()
+
+
+def test_node_with_healthy_disk_does_not_stall() -> None:
+    group, leader = MaintainedGroup.settled()
+    group.cut_off(group.followers()[0].id)
+    group.change(leader, put(b"k"))
+    group.run(2 * STALL_NS)
+    assert stalled_nodes(group) == set()
+
+
+def test_unhealthy_node_does_not_stall_while_idle_or_applying() -> None:
+    group, leader = MaintainedGroup.settled()
+    follower = group.followers()[0]
+    make_unhealthy(group, "slow", follower.id)
+    group.run(2 * STALL_NS)
+    follower.disk_delay = lambda: SLOW_SYNC
+    for _ in range(20):  # the follower is always behind
+        group.change(leader, put(b"k"))
+        group.run(SLOW_SYNC // 5)
+        assert stalled_nodes(group) == set()
 
 
 def test_damaged_files_alarm_stays_until_restart() -> None:

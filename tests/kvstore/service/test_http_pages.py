@@ -43,7 +43,9 @@ async def test_livez_and_readyz_differ() -> None:
         node.leader_id, node.unreachable = None, {2, 3}
         assert await get(port, "/livez") == (200, "ok\n")
         assert await get(port, "/readyz") == (503, "no leader; cannot reach node 2, 3\n")
-        node.leader_id = 1
+        node.leader_id, node.stall_reason = 1, "no space"
+        assert await get(port, "/livez") == (200, "ok\n")
+        assert await get(port, "/readyz") == (503, "behind the other nodes: no space\n")
         health.set_waiting("stopping")
         assert await get(port, "/livez") == (200, "ok\n")
         assert await get(port, "/readyz") == (503, "stopping\n")

@@ -136,3 +136,15 @@ async def test_leaderless_node_ends_watches() -> None:
         assert (
             await client.KV_WATCH(watch(revision=7, flags=flags))
         ).result.code == kv.KV_NO_QUORUM
+
+
+async def test_stalled_node_ends_watches() -> None:
+    node = FakeNode()
+    service = KvService(node)
+    async with client_of(service) as client:
+        pending = asyncio.ensure_future(client.KV_WATCH(watch(revision=20, wait_ms=20_000)))
+        await eventually(lambda: service.watches.count == 1)
+        node.stall_reason = "the disk hangs"
+        assert (await pending).result.code == kv.KV_UNAVAILABLE
+        reply = await client.KV_WATCH(watch(revision=7, flags=kv.KV_WATCH_NO_WAIT))
+        assert reply.result.code == kv.KV_UNAVAILABLE
