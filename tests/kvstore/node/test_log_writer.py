@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import hashlib
+import itertools
 import os
 import threading
 import time
@@ -191,6 +192,21 @@ async def test_thread_writes_to_slow_disk(tmp_path: Path, monkeypatch: pytest.Mo
     # Four slow writes hand the next 16 to the writer thread. One more slow write doubles that.
     loop_writes = [number for number, name in enumerate(thread_names) if name == "MainThread"]
     assert loop_writes == [0, 1, 2, 3, 20, 53]
+
+
+async def test_very_slow_writes_block_event_loop_only_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seconds = itertools.count(step=2.5)
+    monkeypatch.setattr(log_writer, "monotonic", lambda: next(seconds))
+    async with open_log(tmp_path, quick_sync=60.0) as log:
+        thread_names: list[str] = []
+        for index in range(1, 21):
+            await wait_until(lambda: not log.wal.wants_segment)
+            log.append(entries(index, index))
+            await wait_until(lambda: len(log.completed) == log.append_count)
+            thread_names.append(log.vfs.synced_by)
+    assert thread_names.count("MainThread") == 1
 
 
 @pytest.mark.slow
