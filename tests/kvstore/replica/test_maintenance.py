@@ -15,6 +15,7 @@ from kvstore.replica.compaction import Retention
 from kvstore.replica.interfaces import HashedRange
 from kvstore.replica.maintenance import (
     STALL_NS,
+    TRANSFER_NS,
     Maintenance,
     MaintenanceOptions,
     next_feature_level,
@@ -248,6 +249,36 @@ def test_leader_stays_while_most_nodes_are_unhealthy(kind: str, alarm: int) -> N
     assert group.alarms() == [{(alarm, node) for node in group.nodes}] * 3
     leader.crash()
     group.settle()  # an unhealthy leader is better than none
+
+
+@pytest.mark.parametrize("kind", ["full", "slow"])
+def test_leader_stays_if_all_disks_fail_and_recover_together(kind: str) -> None:
+    group, leader = MaintainedGroup.settled()
+    term = leader.term
+    group.run(TRANSFER_NS)
+    # The leader is the first to notice the problem, and the last to recover.
+    make_unhealthy(group, kind, leader.id)
+    group.run(SECOND)
+    make_unhealthy(group, kind, *group.nodes)
+    group.run(TRANSFER_NS)
+    getattr(group, kind).clear()
+    make_unhealthy(group, kind, leader.id)
+    group.run(2 * SECOND)
+    getattr(group, kind).clear()
+    group.run(TRANSFER_NS)
+    assert (group.leader(), leader.term) == (leader, term)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_leader_is_elected_although_all_disks_are_slow(seed: int) -> None:
+    group, leader = MaintainedGroup.settled(seed=seed)
+    make_unhealthy(group, "slow", *group.nodes)
+    for member in group.nodes.values():
+        member.disk_delay = lambda: SLOW_SYNC
+    group.cut_off(leader.id)
+    group.wait_until(lambda: not leader.is_leader)
+    group.heal()
+    group.settle()
 
 
 def stalled_nodes(group: Group) -> set[int]:
