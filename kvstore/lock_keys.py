@@ -13,7 +13,7 @@ Span: TypeAlias = "tuple[bytes, bytes | None]"
 
 PREFIX: Final = b"__lock/"
 SEPARATOR: Final = b"~"
-_END: Final = b"__lock0"
+END: Final = b"__lock0"
 """The lowest key above all keys that begin with `PREFIX`."""
 
 
@@ -27,6 +27,11 @@ def lock_key(name: bytes, lease: int) -> bytes:
     return lock_key_prefix(name) + b"%016x" % lease
 
 
+def queue_prefix_of(key: bytes) -> bytes:
+    """Return the `lock_key_prefix` with which `key` begins, or b"" if there is none."""
+    return key[: key.find(SEPARATOR) + 1] if key.startswith(PREFIX) else b""
+
+
 def belongs_to_lease(key: bytes, lease: int) -> bool:
     """Return whether a lock key belongs to this lease. `key` must begin with `PREFIX`."""
     name, _, digits = key[len(PREFIX) :].partition(SEPARATOR)
@@ -37,7 +42,7 @@ def outside_lock_keys(span: Span) -> list[Span]:
     """Return the parts of a span before and after all lock keys."""
     start, stop = span
     lower_end = PREFIX if stop is None else min(stop, PREFIX)
-    upper_start = max(start, _END)
+    upper_start = max(start, END)
     parts: list[Span] = []
     if start < lower_end:
         parts.append((start, lower_end))
@@ -53,9 +58,9 @@ def lock_names(span: Span) -> Span | None:
     whose names begin with `app/`.
     """
     start, stop = span
-    if start < PREFIX or stop is None or not start < stop <= _END:
+    if start < PREFIX or stop is None or not start < stop <= END:
         return None
     name, separator, _ = start[len(PREFIX) :].partition(SEPARATOR)
     if separator and stop <= PREFIX + name + b"\x7f":  # only keys of this lock: \x7f follows ~
         return name, name + b"\0"
-    return start[len(PREFIX) :], None if stop == _END else stop[len(PREFIX) :]
+    return start[len(PREFIX) :], None if stop == END else stop[len(PREFIX) :]
