@@ -15,7 +15,7 @@ from __future__ import annotations
 from bisect import insort
 from collections import Counter, deque
 from functools import partial
-from os.path import commonprefix
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import msgspec
@@ -249,4 +249,5 @@ def _shared_prefix(span: Bounds) -> bytes:
     start, stop = span
     if stop == start + b"\0" or stop == prefix_end(start):  # a single key, or a prefix
         return start
-    return commonprefix((start, stop or b"")) or b""  # noqa: RUF071 (keys are not paths)
+    pairs = zip(start, stop or b"", strict=False)
+    return bytes(byte for byte, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
