@@ -1,0 +1,148 @@
+"""The queues in which the calls of one client wait until they may be sent.
+
+A program may start any number of calls at once. The client sends some of them, and the others wait
+here. So no node is flooded, and the time of each attempt measures the node, not the crowd.
+
+One rule covers all waiting inside the client: it does not count against a call's timeout, as long
+as the cluster replies to the calls ahead.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from math import inf
+from typing import TYPE_CHECKING, Final
+from weakref import ref
+
+from kvstore.client.flow import Sleep
+from kvstore.errors import DeadlineExceededError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kvstore.client.flow import Flow, WakeEvent
+
+# Together, these stay well below the 1024 calls that a node takes from one connection.
+MAX_CONCURRENT_READS: Final = 128
+MAX_CONCURRENT_CHANGES: Final = 64
+MAX_CONCURRENT_URGENT_CALLS: Final = 256
+
+CHECK_INTERVAL: Final = 1.0
+"""Seconds between checks of whether it is a caller's turn, where Ctrl-C can prevent a wake-up."""
+
+
+class Deadline:
+    """The time at which a call gives up. Unless it `is_fixed`, waiting for a turn postpones it.
+
+    Several calls may share one, but only one after the other.
+    """
+
+    __slots__ = ("__weakref__", "is_fixed", "time")
+
+    def __init__(self, time: float, *, is_fixed: bool = False) -> None:
+        self.time = time
+        self.is_fixed = is_fixed
+
+
+class CallQueues:
+    """The queues of one client. Each has its own slots, so that no kind of call starves another.
+
+    `urgent` is for calls that must arrive before a lease expires. A grant needs a slot of `grants`
+    before it joins `changes`. So the tasks that already have a lease wait behind only a few grants,
+    and can finish their work before thousands of other leases begin.
+    """
+
+    def __init__(self, new_event: Callable[[], WakeEvent], clock: Callable[[], float]) -> None:
+        """Create events with `new_event`. The driver's `Sleep` steps must accept them."""
+        self.new_event = new_event
+        self._clock = clock
+        self._progress_time = -inf
+        self.reads = CallQueue(self, MAX_CONCURRENT_READS)
+        # The first change goes alone. It finds the leader and opens the session for all others.
+        self.changes = CallQueue(self, MAX_CONCURRENT_CHANGES, first_slots=1)
+        self.grants = CallQueue(self, MAX_CONCURRENT_CHANGES)
+        self.urgent = CallQueue(self, MAX_CONCURRENT_URGENT_CALLS)
+
+    def record_progress(self) -> None:
+        """Record that a call for which others may be waiting has got its reply."""
+        self._progress_time = self._clock()
+
+    def wait_for_turn(
+        self,
+        has_turn: Callable[[], bool],
+        event: WakeEvent,
+        deadline: Deadline,
+        check_interval: float = inf,
+    ) -> Flow[bool]:
+        """Wait until `has_turn` returns True, which `event` signals. Return False at `deadline`.
+
+        The time until the latest progress does not count: it is added to `deadline`.
+        """
+        counted_from = self._clock()
+        while not has_turn():
+            remaining = deadline.time - self._clock()
+            if remaining <= 0:
+                return False
+            yield Sleep(min(remaining, check_interval), event)
+            progress_time = self._progress_time
+            if progress_time > counted_from and not deadline.is_fixed:
+                deadline.time += progress_time - counted_from
+                counted_from = progress_time
+        return True
+
+
+class CallQueue:
+    """Slots for calls in flight, given out in order of arrival. Its deadline identifies a call."""
+
+    def __init__(self, queues: CallQueues, max_slots: int, first_slots: int = 0) -> None:
+        """Use only `first_slots`, if given, until a call gets a reply."""
+        self._queues = queues
+        self._max_slots = max_slots
+        self._slots = first_slots or max_slots
+        # Weak references, because an exception such as Ctrl-C can keep a call from `release`.
+        self._holders: set[ref[Deadline]] = set()
+        self._waiters: OrderedDict[Deadline, WakeEvent] = OrderedDict()
+        self._mutex = threading.RLock()  # a signal handler may make a call
+
+    def acquire(self, deadline: Deadline) -> Flow[None]:
+        """Wait for a slot. Call `release` even if this fails. Raises `DeadlineExceededError`."""
+        holders = self._holders
+        # Without the mutex, threads may take a few slots too many, which does no harm.
+        if len(holders) < self._slots and not self._waiters:
+            holders.add(ref(deadline, holders.discard))
+            return
+        event = self._queues.new_event()
+        with self._mutex:
+            self._waiters[deadline] = event
+            self._admit_waiters()
+        if not (
+            yield from self._queues.wait_for_turn(lambda: ref(deadline) in holders, event, deadline)
+        ):
+            raise DeadlineExceededError(
+                "other calls of this store are ahead, and the cluster did not reply to them in "
+                "time; nothing was changed"
+            )
+
+    def release(self, deadline: Deadline, *, has_reply: bool) -> None:
+        """Give up the slot, or the place in the queue.
+
+        `has_reply` is true if the call was executed or rejected for good.
+        """
+        if has_reply:
+            self._slots = self._max_slots
+        self._holders.discard(ref(deadline))
+        if self._waiters:
+            if has_reply:
+                self._queues.record_progress()
+            with self._mutex:
+                self._waiters.pop(deadline, None)
+                self._admit_waiters()
+
+    def _admit_waiters(self) -> None:
+        holders, waiters = self._holders, self._waiters
+        while waiters and len(holders) < self._slots:
+            deadline, event = next(iter(waiters.items()))
+            holders.add(ref(deadline, holders.discard))
+            event.set()
+            waiters.pop(deadline, None)  # last, so that Ctrl-C cannot lose the waiter

@@ -1,0 +1,183 @@
+"""The order in which one client sends a crowd's calls, and their timeouts. No sockets or clocks."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+from weakref import ref
+
+import pytest
+
+from kvstore import errors
+from kvstore.client import changes, read_modify_write
+from kvstore.client.call_queues import (
+    MAX_CONCURRENT_CHANGES,
+    MAX_CONCURRENT_READS,
+    MAX_CONCURRENT_URGENT_CALLS,
+)
+from kvstore.client.flow import Flow, Send, Sleep, StoreCall
+from kvstore.client.leases import LeaseKeeper
+from kvstore.client.registration import ServiceRegistration
+from tests.kvstore.client.test_call_runner import TIMEOUT, FakeDriver, get, keepalive, put, run_call
+
+CROWD = 400
+
+
+class Crowd:
+    """Flows that share a runner. One node replies to their calls in order, one per `step_cost`."""
+
+    def __init__(self, step_cost: float = 0.001) -> None:
+        self.driver = FakeDriver([])
+        self.runner = self.driver.runner(1)
+        run_call(self.driver, self.runner, put())  # opens the session
+        self.driver.sent.clear()
+        self.driver.step_cost = step_cost
+        self.in_flight: deque[tuple[Flow[Any], Send]] = deque()
+        self.sleeping: dict[Flow[Any], tuple[float, Sleep]] = {}
+        self.errors: list[errors.KvError] = []
+
+    def start_calls(self, make_call: Callable[[], StoreCall[Any]], count: int) -> None:
+        for _ in range(count):
+            self.resume(self.runner.run(make_call(), TIMEOUT))
+
+    def resume(self, flow: Flow[Any], reply: object = None) -> None:
+        """Start or continue a flow, until its next step."""
+        try:
+            step = flow.send(reply)
+        except StopIteration:
+            return
+        except errors.KvError as error:
+            self.errors.append(error)
+            return
+        if isinstance(step, Sleep):
+            self.sleeping[flow] = self.driver.now + step.seconds, step
+        else:
+            assert isinstance(step, Send)
+            self.in_flight.append((flow, step))
+
+    def wake_sleepers(self) -> None:
+        for flow, (end_time, sleep) in list(self.sleeping.items()):
+            if end_time <= self.driver.now or (sleep.event and sleep.event.is_set()):
+                del self.sleeping[flow]
+                self.resume(flow)
+
+    def reply_to_all(self) -> list[str]:
+        """Reply until no call is left. Return the procedures in the order of the replies."""
+        while self.in_flight:
+            flow, step = self.in_flight.popleft()
+            self.resume(flow, self.driver.perform(step))
+            self.wake_sleepers()
+        assert not self.sleeping
+        return [call.procedure for call in self.driver.sent]
+
+
+LIMITS = {
+    get: MAX_CONCURRENT_READS,
+    put: MAX_CONCURRENT_CHANGES,
+    keepalive: MAX_CONCURRENT_URGENT_CALLS,
+}
+
+
+@pytest.mark.parametrize("make_call", LIMITS)
+def test_call_waits_while_others_get_replies(make_call: Callable[[], StoreCall[Any]]) -> None:
+    crowd = Crowd(step_cost=TIMEOUT / 50)
+    crowd.start_calls(make_call, CROWD)
+    assert len(crowd.in_flight) == LIMITS[make_call]
+    assert len(crowd.reply_to_all()) == CROWD
+    assert not crowd.errors
+
+
+@pytest.mark.parametrize("make_call", LIMITS)
+def test_waiting_call_times_out_without_replies(make_call: Callable[[], StoreCall[Any]]) -> None:
+    crowd = Crowd()
+    crowd.start_calls(make_call, LIMITS[make_call] + 1)
+    crowd.driver.now += TIMEOUT
+    crowd.wake_sleepers()
+    (error,) = crowd.errors
+    assert isinstance(error, errors.DeadlineExceededError)
+    assert not error.may_have_executed
+
+
+def test_full_queue_does_not_delay_other_kinds() -> None:
+    crowd = Crowd()
+    for make_call in LIMITS:
+        crowd.start_calls(make_call, CROWD)
+    assert len(crowd.in_flight) == sum(LIMITS.values())
+
+
+def test_abandoned_calls_leave_their_slots() -> None:
+    crowd = Crowd()
+    crowd.start_calls(put, CROWD)
+    for flow in [*dict(crowd.in_flight), *crowd.sleeping]:
+        flow.close()
+    crowd.in_flight.clear()
+    crowd.start_calls(put, CROWD)
+    assert len(crowd.in_flight) == MAX_CONCURRENT_CHANGES
+
+
+def put_with_ttl(crowd: Crowd) -> Flow[Any]:
+    operation = changes.put_op("leased", "v")
+    return changes.put_with_lease(LeaseKeeper(9.0), crowd.runner, operation, "quorum", TIMEOUT)
+
+
+def update_with_ttl(crowd: Crowd) -> Flow[Any]:
+    runner, keeper = crowd.runner, LeaseKeeper(9.0)
+    key_locks = read_modify_write.KeyLockQueue(runner.queues)
+    return read_modify_write.update(
+        runner, key_locks, "leased", lambda _: "v", "quorum", TIMEOUT, keeper
+    )
+
+
+def register(crowd: Crowd) -> Flow[Any]:
+    return ServiceRegistration("leased", "v", 9.0).start(crowd.runner, TIMEOUT)
+
+
+@pytest.mark.parametrize("make_flow", [put_with_ttl, update_with_ttl, register])
+def test_change_follows_its_grant(make_flow: Callable[[Crowd], Flow[Any]]) -> None:
+    """Let the flow wait for longer than its timeout, in a queue that stays long."""
+
+    def keep_putting() -> Flow[None]:
+        for _ in range(4):
+            yield from crowd.runner.run(put(), TIMEOUT)
+
+    crowd = Crowd(step_cost=TIMEOUT / CROWD * 2)
+    for _ in range(CROWD):
+        crowd.resume(keep_putting())
+    crowd.resume(make_flow(crowd))
+    granted = crowd.reply_to_all().index("KV_LEASE_GRANT")
+    assert not crowd.errors
+    changes_after = crowd.driver.sent[granted : granted + MAX_CONCURRENT_CHANGES + 2]
+    assert any(b"leased" in call.arguments for call in changes_after)
+
+
+def test_holders_of_leases_wait_for_few_grants() -> None:
+    def grant_and_put() -> Flow[None]:
+        yield from LeaseKeeper(9.0).grant(crowd.runner, crowd.runner.deadline_in(TIMEOUT))
+        yield from crowd.runner.run(put(), TIMEOUT)
+
+    crowd = Crowd()
+    for _ in range(CROWD):
+        crowd.resume(grant_and_put())
+    assert crowd.reply_to_all().index("KV_PUT") <= 2 * MAX_CONCURRENT_CHANGES
+
+
+def test_lease_is_lost_in_time_behind_other_renewals() -> None:
+    crowd = Crowd(step_cost=1.0)
+    keeper = LeaseKeeper(9.0)
+    crowd.resume(keeper.grant(crowd.runner, crowd.runner.deadline_in(TIMEOUT)))
+    crowd.reply_to_all()
+    crowd.start_calls(keepalive, CROWD)
+    crowd.resume(keeper.keep_alive(crowd.runner, ref(keeper)))
+    assert crowd.reply_to_all().count("KV_LEASE_KEEPALIVE") == CROWD  # none from the keeper
+
+
+def test_changes_of_a_full_session_wait_for_their_turn() -> None:
+    crowd = Crowd(step_cost=TIMEOUT / MAX_CONCURRENT_CHANGES * 0.75)
+    crowd.driver.outcomes = ["ok", *["session_full"] * (MAX_CONCURRENT_CHANGES - 1)]
+    crowd.start_calls(put, MAX_CONCURRENT_CHANGES)
+    crowd.reply_to_all()
+    assert not crowd.errors
+    repeated = [call.header for call in crowd.driver.sent[MAX_CONCURRENT_CHANGES:]]
+    assert len(repeated) == MAX_CONCURRENT_CHANGES - 1
+    assert all(header.sequence == header.lowest_unanswered for header in repeated)
