@@ -6,11 +6,13 @@ import asyncio
 import multiprocessing
 import pickle
 import sys
+from pathlib import Path
 
 import pytest
 
 import kvstore
-from tests.kvstore.cluster import ENVIRONMENT, Kvd, python
+from tests.certificates import authority
+from tests.kvstore.cluster import ENVIRONMENT, Kvd, python, tls_flags
 
 COMMON = """
 import asyncio, os, sys, threading, time
@@ -224,6 +226,67 @@ def test_forking_program(kvd: Kvd, program: str) -> None:
     environment = ENVIRONMENT | {"PYTHONWARNINGS": warnings}
     process = python(COMMON + program, kvd.server, env=environment)
     assert (process.stderr, process.returncode) == ("", 0)
+
+
+# ---------------------------------------------------------------------- imports
+
+FORK_DURING_IMPORT = """
+import importlib, os, signal, sys, threading
+import kvstore
+from kvstore.client import members
+
+importing, may_fork = [], threading.Event()
+
+def stop_in_import(event, arguments):
+    # Stop a thread of the store when it holds the lock of a module, but no longer the global one.
+    if event == "exec" and threading.current_thread() is not threading.main_thread():
+        frame = sys._getframe()
+        while frame and "module" not in frame.f_locals:
+            frame = frame.f_back
+        if frame:
+            importing.append(frame.f_locals["module"].__name__)
+            may_fork.set()
+            threading.Event().wait()
+
+def update(*arguments, update=members.Members.update):
+    update(*arguments)
+    may_fork.set()
+
+members.Members.update, members.FIRST_PAUSE = update, 0.01
+sys.addaudithook(stop_in_import)
+function, servers, *files = sys.argv[1:]
+tls = None
+if files:
+    from rpcgen_py import TlsOptions
+    tls = TlsOptions(ca=files[0], cert=files[1], key=files[2])
+store = getattr(kvstore, function)(servers, tls=tls)
+may_fork.wait()  # until the store has connected and read the members
+if not (child := os.fork()):
+    signal.alarm(5)
+    for name in importing:
+        importlib.import_module(name)
+    os._exit(0)
+assert os.waitpid(child, 0)[1] == 0, f"the child hangs in the import of {importing}"
+"""
+
+
+def check_fork_during_import(*arguments: str) -> None:
+    environment = ENVIRONMENT | {"PYTHONWARNINGS": "ignore"}
+    process = python(FORK_DURING_IMPORT, *arguments, env=environment)
+    assert (process.stderr, process.returncode) == ("", 0)
+
+
+@pytest.mark.parametrize("function", ["connect", "connect_async"])
+def test_child_inherits_no_unfinished_import(kvd: Kvd, function: str) -> None:
+    check_fork_during_import(function, f"localhost:1,{kvd.server}")
+
+
+@pytest.mark.slow
+def test_child_inherits_no_unfinished_import_of_tls(tmp_path: Path) -> None:
+    node = Kvd(tmp_path, *tls_flags(authority().server))
+    node.tls = tls = authority().client
+    with node:
+        check_fork_during_import("connect_async", node.server, tls.ca, tls.cert, tls.key)
 
 
 # ---------------------------------------------------------------------- pickling
