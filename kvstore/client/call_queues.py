@@ -99,7 +99,9 @@ class CallQueue:
         """Use only `first_slots`, if given, until a call gets a reply."""
         self._queues = queues
         self._max_slots = max_slots
-        self._slots = first_slots or max_slots
+        self._slots: float = first_slots or max_slots
+        self._next_slots: float = max_slots
+        """The number of slots after the next reply."""
         # Weak references, because an exception such as Ctrl-C can keep a call from `release`.
         self._holders: set[ref[Deadline]] = set()
         self._waiters: OrderedDict[Deadline, WakeEvent] = OrderedDict()
@@ -129,8 +131,9 @@ class CallQueue:
 
         `has_reply` is true if the call was executed or rejected for good.
         """
-        if has_reply:
-            self._slots = self._max_slots
+        if has_reply and self._slots < self._max_slots:
+            self._slots = slots = self._next_slots
+            self._next_slots = min(slots + 1 / slots, self._max_slots)
         self._holders.discard(ref(deadline))
         if self._waiters:
             if has_reply:
@@ -138,6 +141,10 @@ class CallQueue:
             with self._mutex:
                 self._waiters.pop(deadline, None)
                 self._admit_waiters()
+
+    def slow_down(self) -> None:
+        """Go back to one slot. Each round of replies then adds one."""
+        self._slots = self._next_slots = 1
 
     def _admit_waiters(self) -> None:
         holders, waiters = self._holders, self._waiters

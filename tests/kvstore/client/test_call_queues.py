@@ -181,3 +181,17 @@ def test_changes_of_a_full_session_wait_for_their_turn() -> None:
     repeated = [call.header for call in crowd.driver.sent[MAX_CONCURRENT_CHANGES:]]
     assert len(repeated) == MAX_CONCURRENT_CHANGES - 1
     assert all(header.sequence == header.lowest_unanswered for header in repeated)
+
+
+def test_full_session_gets_fewer_changes_for_a_while() -> None:
+    crowd = Crowd()
+    crowd.driver.outcomes = [*["ok"] * 20, "session_full"]
+    crowd.start_calls(put, 21)
+    crowd.reply_to_all()
+    counts = []
+    for _ in range(8):
+        crowd.start_calls(put, CROWD)
+        counts.append(len(crowd.in_flight))
+        crowd.reply_to_all()
+    assert counts == sorted(counts)
+    assert (counts[0], counts[-1]) == (1, MAX_CONCURRENT_CHANGES)
