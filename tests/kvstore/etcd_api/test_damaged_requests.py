@@ -1,4 +1,4 @@
-"""Corrupted JSON and gRPC requests, which must not leak tasks, watches or memory."""
+"""Corrupted or excess JSON and gRPC requests, which must not leak tasks, watches or memory."""
 
 from __future__ import annotations
 
@@ -11,17 +11,19 @@ import pytest
 from h2.connection import H2Connection
 
 from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
 from kvstore.etcd_api import grpc_api, json_api
 from kvstore.etcd_api.callers import ApiAccess
 from kvstore.http_server import limits, server
 from kvstore.http_server.messages import BodyMemoryQuota, HttpRequest, HttpResponse
 from kvstore.mvcc.command_results import PutDone
 from kvstore.service.kv_service import KvService
+from kvstore.service.watches import Watches
 from rpcgen_py.runtime.context import Peer
 from tests.kvstore.etcd_api.nodes import encode
 from tests.kvstore.etcd_api.test_grpc_api import GRPC, frame
 from tests.kvstore.http_server.client import send, serving
-from tests.kvstore.service.fake_node import FakeNode
+from tests.kvstore.service.fake_node import ITEM, FakeNode
 
 SEEDS = 400
 
@@ -153,3 +155,30 @@ async def test_unread_watch_responses_stop_new_watches() -> None:
         for _ in range(1000):  # enough turns of the event loop to start every watch
             await asyncio.sleep(0)
         assert len(asyncio.all_tasks()) - before < 100
+
+
+async def test_excess_watch_is_cancelled_alone() -> None:
+    async def creations() -> AsyncGenerator[bytes, None]:
+        yield frame(WATCH) * 2
+        await asyncio.Event().wait()
+
+    node = FakeNode()
+    service = KvService(node)
+    service.watches = Watches(node, max_watches=1)
+    access = ApiAccess(service, frozenset(["127.0.0.1"]), needs_certificate=False)
+    path, memory = "/etcdserverpb.Watch/Watch", BodyMemoryQuota(1 << 20)
+    request = HttpRequest(
+        Peer("tcp", "127.0.0.1", 1), 2379, "POST", path, GRPC, creations(), memory
+    )
+    frames = (await grpc_api.handle_request(access, request)).body
+    assert not isinstance(frames, bytes)
+
+    async def next_response() -> pb.WatchResponse:
+        return pb.WatchResponse.FromString((await anext(frames))[5:])  # after flag and length
+
+    async with aclosing(frames):
+        first, second, cancelled = [await next_response() for _ in range(3)]
+        assert (cancelled.watch_id, cancelled.canceled) == (second.watch_id, True)
+        assert "reached its limit of 1;" in cancelled.cancel_reason
+        node.change(kv.kv_event(kv.KV_EVENT_PUT, ITEM, None))
+        assert (await next_response()).watch_id == first.watch_id
