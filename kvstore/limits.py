@@ -40,7 +40,7 @@ class Limit(Enum):
         "a caller has used a session that the cluster has forgotten to make room for newer ones; "
         "let programs keep their stores open"
     )
-    WATCHES = "new watches are rejected; spread them over the nodes, or watch prefixes"
+    WATCHES = "new watches are rejected; let programs close some, or watch prefixes"
 
     @property
     def label(self) -> str:

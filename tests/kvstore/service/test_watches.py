@@ -77,7 +77,7 @@ async def test_full_node_rejects_only_new_watches(monkeypatch: pytest.MonkeyPatc
         node.change(EVENT)
         revision = (await old).result.ok.next.revision
         result = (await start(client, b"new", revision)).result  # between two polls of the old one
-        assert (result.code, result.error.retry_after_ms) == (kv.KV_BUSY, 500)
+        assert (result.code, result.error.retry_after_ms) == (kv.KV_BUSY, 2000)
         assert "limit of 2;" in result.error.message
         assert (await client.KV_WATCH(watch(4, flags=kv.KV_WATCH_NO_WAIT))).result.code == kv.KV_OK
         old = start(client, revision=revision)
