@@ -6,6 +6,7 @@ import gc
 import sys
 from collections.abc import Callable
 from itertools import count
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,9 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore._generated import kv
+from kvstore.mvcc import events
 from kvstore.mvcc.keyspace import covers
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.replica.watch_polls import Poll, RangeIndex, WatchPolls
+from kvstore.replica.range_index import RangeIndex
+from kvstore.replica.watch_polls import Poll, WatchPolls
 from tests.kvstore import changes
 from tests.kvstore.changes import interval, prefix, single, watch_args
 from tests.kvstore.mvcc.state_machines import apply
@@ -25,20 +28,26 @@ from tests.kvstore.replica.group import MS, Group, put
 KEYS = st.lists(st.sampled_from(b"\0ab\xff"), max_size=3).map(bytes)
 
 
-@given(st.lists(st.sets(st.tuples(KEYS, st.none() | KEYS), min_size=1, max_size=3)), st.sets(KEYS))
-def test_index_finds_exactly_the_covering_ranges(watches: list[Any], keys: set[bytes]) -> None:
-    index: RangeIndex[int] = RangeIndex()
-    items = [kv.kv_item(key, b"", 0, 0, 0, 0) for key in keys]
+SPANS = st.tuples(KEYS, st.none() | KEYS.filter(bool))
+
+
+@given(st.lists(st.sets(SPANS, min_size=1, max_size=3), min_size=8), st.sets(KEYS), st.randoms())
+def test_index_finds_a_covering_range(watches: list[Any], keys: set[bytes], rng: Random) -> None:
+    index: RangeIndex[int] = RangeIndex(rng.randrange)
     for number, spans in enumerate(watches):
         index.add(spans, number)
     for first, removed in enumerate(watches):
-        assert set(index.find(items)) == {
-            number
-            for number, spans in enumerate(watches)
-            if number >= first and any(covers(span, key) for span in spans for key in keys)
-        }
+        for key in keys:
+            assert index.find(key) in (
+                [
+                    number
+                    for number, spans in enumerate(watches)
+                    if number >= first and any(covers(span, key) for span in spans)
+                ]
+                or [None]
+            )
         index.remove(removed, first)
-    assert not any(vars(index).values())
+    assert index.is_empty
 
 
 class WatchedStore:
@@ -48,9 +57,12 @@ class WatchedStore:
         self.state_machine = StateMachine()
         self.scheduled: list[Callable[[], None]] = []
         self.responses: list[Any] = []
-        clock: Any = SimpleNamespace(now=count(step=MS).__next__)
-        scheduler: Any = SimpleNamespace(call_soon=self.scheduled.append)
-        self.polls = WatchPolls(self.state_machine, clock, scheduler)
+        interfaces: Any = SimpleNamespace(
+            clock=SimpleNamespace(now=count(step=MS).__next__),
+            scheduler=SimpleNamespace(call_soon=self.scheduled.append),
+            random_below=Random(0).randrange,  # noqa: S311 (repeatable)
+        )
+        self.polls = WatchPolls(self.state_machine, interfaces)
 
     def watch(self, *ranges: kv.kv_key_range, revision: int = 0, **fields: Any) -> Any:
         position = kv.kv_watch_position(revision or self.state_machine.revision + 1, offset=0)
@@ -91,10 +103,13 @@ def count_lines(work: Callable[[], object]) -> int:
         lambda store, name: store.watch(prefix(name + b"/")),
         lambda store, name: store.watch(interval(name + b"/a", name + b"/z")),
         lambda store, name: store.watch(prefix(b"key"), namespace=name),
+        lambda store, name: store.watch(interval(b"x" + name, b"y")),
+        lambda store, name: store.watch(interval(b"a", name)),
+        lambda store, name: store.watch(prefix(b"key/" + bytes(int(name[4:])) + b"/")),
     ],
-    ids=["keys", "prefixes", "intervals", "namespaces"],
+    ids=["keys", "prefixes", "intervals", "namespaces", "nested above", "nested below", "lengths"],
 )
-def test_put_costs_the_same_with_more_watchers(watch: Any) -> None:
+def test_put_costs_hardly_more_with_more_watchers(watch: Any) -> None:
     def cost(watchers: int) -> int:
         store = WatchedStore()
         store.watch(single(b"key/watched"))
@@ -104,7 +119,7 @@ def test_put_costs_the_same_with_more_watchers(watch: Any) -> None:
         assert [len(ok.events) for ok in store.responses] == [1]
         return lines
 
-    assert cost(2000) == cost(2)
+    assert cost(2000) <= cost(2) + 100  # a few lines for each level of the tree
 
 
 def test_late_watch_does_not_read_changes_of_other_keys() -> None:
@@ -114,11 +129,11 @@ def test_late_watch_does_not_read_changes_of_other_keys() -> None:
         store = WatchedStore()
         for key in (b"a/1", *(b"other",) * other_changes, b"a/2"):
             store.put(key)
-        lines = count_lines(lambda: store.watch(prefix(b"a/"), revision=1))
+        lines = count_lines(lambda: (store.watch(prefix(b"a/"), revision=1), store.run_scheduled()))
         assert [event.item.key for event in store.responses[0].events] == [b"a/1", b"a/2"]
         return lines
 
-    assert cost(2000) == cost(20)
+    assert cost(4000) == cost(2000)
 
 
 def test_many_polls_respond_in_slices() -> None:
@@ -126,10 +141,27 @@ def test_many_polls_respond_in_slices() -> None:
     for _ in range(100):
         store.watch(single(b"key"), prefix(b"k"))
     apply(store.state_machine, changes.put(b"key"))
-    store.scheduled.pop()()
+    while not store.responses:
+        store.scheduled.pop()()
     assert 0 < len(store.responses) < 10
     store.run_scheduled()
     assert [len(ok.events) for ok in store.responses] == [1] * 100
+
+
+def test_polls_that_are_far_behind_come_last_and_can_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(events, "MAX_COMPARISONS", 10)
+    store = WatchedStore()
+    for _ in range(1100):
+        store.put(b"old")
+    ends = [store.watch(revision=1, flags=kv.KV_WATCH_NO_PUTS) for _ in range(50)]
+    store.watch(single(b"new"))
+    apply(store.state_machine, changes.put(b"new"))
+    store.scheduled.pop()()
+    assert [len(ok.events) for ok in store.responses] == [1]
+    for end in ends:
+        end()
+    store.run_scheduled()
+    assert [ok.next.revision < 100 for ok in store.responses] == [False] + [True] * 50
 
 
 def test_ended_poll_returns_newest_position_and_is_freed() -> None:
