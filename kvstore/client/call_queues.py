@@ -19,14 +19,17 @@ from kvstore.client.flow import Sleep
 from kvstore.errors import DeadlineExceededError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from kvstore.client.flow import Flow, WakeEvent
 
 # Together, these stay well below the 1024 calls that a node takes from one connection.
-MAX_CONCURRENT_READS: Final = 128
+MAX_CONCURRENT_READS: Final = 64
 MAX_CONCURRENT_CHANGES: Final = 64
 MAX_CONCURRENT_URGENT_CALLS: Final = 256
+
+MAX_CONCURRENT_PAGES: Final = 15
+"""Pages can have 4 MiB, and values 1 MiB. A node closes the connection if 128 MiB are unread."""
 
 CHECK_INTERVAL: Final = 1.0
 """Seconds between checks of whether it is a caller's turn, where Ctrl-C can prevent a wake-up."""
@@ -45,39 +48,52 @@ class Deadline:
         self.is_fixed = is_fixed
 
 
+class Progress:
+    """The last `time` at which a call got its reply while others may have been waiting for it."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self.time = -inf
+
+    def record(self) -> None:
+        """Record such a reply."""
+        self.time = self._clock()
+
+
 class CallQueues:
     """The queues of one client. Each has its own slots, so that no kind of call starves another.
 
-    `urgent` is for calls that must arrive before a lease expires. A grant needs a slot of `grants`
-    before it joins `changes`. So the tasks that already have a lease wait behind only a few grants,
-    and can finish their work before thousands of other leases begin.
+    `pages` is for reads that may return many values. `urgent` is for calls that must arrive before
+    a lease expires. A grant needs a slot of `grants` before it joins `changes`. So the tasks that
+    already have a lease wait behind only a few grants, and can finish their work before thousands
+    of other leases begin.
     """
 
     def __init__(self, new_event: Callable[[], WakeEvent], clock: Callable[[], float]) -> None:
         """Create events with `new_event`. The driver's `Sleep` steps must accept them."""
         self.new_event = new_event
         self._clock = clock
-        self._progress_time = -inf
-        self.reads = CallQueue(self, MAX_CONCURRENT_READS)
+        # Some reads succeed without a majority, so their replies say nothing about changes.
+        self.read_progress = read_progress = Progress(clock)
+        self.change_progress = change_progress = Progress(clock)
+        self.reads = CallQueue(self, read_progress, MAX_CONCURRENT_READS)
+        self.pages = CallQueue(self, read_progress, MAX_CONCURRENT_PAGES)
         # The first change goes alone. It finds the leader and opens the session for all others.
-        self.changes = CallQueue(self, MAX_CONCURRENT_CHANGES, first_slots=1)
-        self.grants = CallQueue(self, MAX_CONCURRENT_CHANGES)
-        self.urgent = CallQueue(self, MAX_CONCURRENT_URGENT_CALLS)
-
-    def record_progress(self) -> None:
-        """Record that a call for which others may be waiting has got its reply."""
-        self._progress_time = self._clock()
+        self.changes = CallQueue(self, change_progress, MAX_CONCURRENT_CHANGES, first_slots=1)
+        self.grants = CallQueue(self, change_progress, MAX_CONCURRENT_CHANGES)
+        self.urgent = CallQueue(self, change_progress, MAX_CONCURRENT_URGENT_CALLS)
 
     def wait_for_turn(
         self,
         has_turn: Callable[[], bool],
         event: WakeEvent,
         deadline: Deadline,
+        progress: Iterable[Progress],
         check_interval: float = inf,
     ) -> Flow[bool]:
         """Wait until `has_turn` returns True, which `event` signals. Return False at `deadline`.
 
-        The time until the latest progress does not count: it is added to `deadline`.
+        The time until the latest `progress` does not count: it is added to `deadline`.
         """
         counted_from = self._clock()
         while not has_turn():
@@ -85,19 +101,22 @@ class CallQueues:
             if remaining <= 0:
                 return False
             yield Sleep(min(remaining, check_interval), event)
-            progress_time = self._progress_time
+            progress_time = max(source.time for source in progress)
             if progress_time > counted_from and not deadline.is_fixed:
                 deadline.time += progress_time - counted_from
                 counted_from = progress_time
-        return True
+        return self._clock() < deadline.time
 
 
 class CallQueue:
     """Slots for calls in flight, given out in order of arrival. Its deadline identifies a call."""
 
-    def __init__(self, queues: CallQueues, max_slots: int, first_slots: int = 0) -> None:
+    def __init__(
+        self, queues: CallQueues, progress: Progress, max_slots: int, first_slots: int = 0
+    ) -> None:
         """Use only `first_slots`, if given, until a call gets a reply."""
         self._queues = queues
+        self._progress = progress
         self._max_slots = max_slots
         self._slots: float = first_slots or max_slots
         self._next_slots: float = max_slots
@@ -118,9 +137,10 @@ class CallQueue:
         with self._mutex:
             self._waiters[deadline] = event
             self._admit_waiters()
-        if not (
-            yield from self._queues.wait_for_turn(lambda: ref(deadline) in holders, event, deadline)
-        ):
+        has_turn = yield from self._queues.wait_for_turn(
+            lambda: ref(deadline) in holders, event, deadline, (self._progress,)
+        )
+        if not has_turn:
             raise DeadlineExceededError(
                 "other calls of this store are ahead, and the cluster did not reply to them in "
                 "time; nothing was changed"
@@ -137,7 +157,7 @@ class CallQueue:
         self._holders.discard(ref(deadline))
         if self._waiters:
             if has_reply:
-                self._queues.record_progress()
+                self._progress.record()
             with self._mutex:
                 self._waiters.pop(deadline, None)
                 self._admit_waiters()

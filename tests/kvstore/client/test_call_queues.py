@@ -10,15 +10,19 @@ from weakref import ref
 import pytest
 
 from kvstore import errors
-from kvstore.client import changes, read_modify_write
+from kvstore._generated import kv
+from kvstore.client import changes, read_modify_write, reads
 from kvstore.client.call_queues import (
     MAX_CONCURRENT_CHANGES,
+    MAX_CONCURRENT_PAGES,
     MAX_CONCURRENT_READS,
     MAX_CONCURRENT_URGENT_CALLS,
 )
-from kvstore.client.flow import Flow, Send, Sleep, StoreCall
+from kvstore.client.flow import LINEARIZABLE, Flow, Send, Sleep, StoreCall
 from kvstore.client.leases import LeaseKeeper
 from kvstore.client.registration import ServiceRegistration
+from kvstore.server.rpc_server import MAX_BYTES
+from tests.kvstore.changes import EVERYTHING
 from tests.kvstore.client.test_call_runner import TIMEOUT, FakeDriver, get, keepalive, put, run_call
 
 CROWD = 400
@@ -72,7 +76,12 @@ class Crowd:
         return [call.procedure for call in self.driver.sent]
 
 
+def page() -> StoreCall[Any]:
+    return reads.page(reads.range_op(EVERYTHING), LINEARIZABLE)
+
+
 LIMITS = {
+    page: MAX_CONCURRENT_PAGES,
     get: MAX_CONCURRENT_READS,
     put: MAX_CONCURRENT_CHANGES,
     keepalive: MAX_CONCURRENT_URGENT_CALLS,
@@ -97,6 +106,30 @@ def test_waiting_call_times_out_without_replies(make_call: Callable[[], StoreCal
     (error,) = crowd.errors
     assert isinstance(error, errors.DeadlineExceededError)
     assert not error.may_have_executed
+
+
+def test_replies_of_one_store_fit_into_the_limit_of_a_node() -> None:
+    size = MAX_CONCURRENT_PAGES * kv.KV_REPLY_MAX + MAX_CONCURRENT_READS * kv.KV_VALUE_MAX
+    assert size < MAX_BYTES
+
+
+def test_replies_to_reads_do_not_postpone_the_timeout_of_changes() -> None:
+    crowd = Crowd(step_cost=TIMEOUT / CROWD * 2)
+    crowd.start_calls(put, MAX_CONCURRENT_CHANGES + 1)
+    stuck_changes = list(crowd.in_flight)
+    crowd.in_flight.clear()
+    crowd.start_calls(get, CROWD)
+    crowd.reply_to_all()
+    assert (len(crowd.errors), len(stuck_changes)) == (1, MAX_CONCURRENT_CHANGES)
+
+
+def test_turn_at_the_deadline_blames_the_calls_ahead() -> None:
+    crowd = Crowd()
+    crowd.start_calls(put, MAX_CONCURRENT_CHANGES + 1)
+    crowd.driver.now += TIMEOUT
+    crowd.in_flight[0][0].close()
+    crowd.wake_sleepers()
+    assert ["other calls of this store are ahead" in str(error) for error in crowd.errors] == [True]
 
 
 def test_full_queue_does_not_delay_other_kinds() -> None:
