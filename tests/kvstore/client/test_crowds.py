@@ -18,7 +18,10 @@ import pytest
 import kvstore
 from tests.kvstore.cluster import Cluster
 
-SHORT_TTL = 5.0
+TIMEOUT = 20.0
+"""Long enough for an election, which other tests can cause by keeping the machine busy."""
+
+SHORT_TTL = 10.0
 LONG_TTL = 120.0
 """For leases that thousands of callers hold at once. A busy machine cannot renew them faster."""
 
@@ -189,7 +192,7 @@ def run_tasks(servers: str, work: Work, name: str, count: int) -> list[BaseExcep
                 await barrier.abort()
                 raise
 
-        async with kvstore.connect_async(servers) as store:
+        async with kvstore.connect_async(servers, timeout=TIMEOUT) as store:
             return await asyncio.gather(*map(run, range(count)), return_exceptions=True)
 
     return asyncio.run(main())
@@ -208,7 +211,7 @@ def run_threads(servers: str, work: Work, name: str, count: int) -> list[BaseExc
             barrier.abort()
             raise
 
-    with kvstore.connect(servers) as store, ThreadPoolExecutor(count) as pool:
+    with kvstore.connect(servers, timeout=TIMEOUT) as store, ThreadPoolExecutor(count) as pool:
         return [call.exception() for call in [pool.submit(run, n) for n in range(count)]]
 
 

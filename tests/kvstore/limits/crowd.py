@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import socket
 import struct
@@ -119,12 +120,12 @@ def closed_among(clients: list[RawClient]) -> list[RawClient]:
 class LimitedNode(Kvd):
     """A node with metrics, whose disk can hang."""
 
-    def __init__(self, directory: Path, *options: str, port: int = 0, tick: float = 0.05) -> None:
+    def __init__(self, directory: Path, *options: str, port: int = 0, **settings: float) -> None:
         (self.http_port,) = free_ports(1)
         super().__init__(directory, f"--http-port={self.http_port}", *options, port=port)
         # With `quick_sync`, a disk that hangs would stop the event loop.
-        settings = f'{{"quick_sync": 0, "tick": {tick}}}'
-        self.program = [FORKED_PYTHON, "-m", "tests.kvstore.failing_disk_node", settings]
+        text = json.dumps({"quick_sync": 0} | settings)
+        self.program = [FORKED_PYTHON, "-m", "tests.kvstore.failing_disk_node", text]
 
     @contextmanager
     def hanging_disk(self) -> Iterator[None]:

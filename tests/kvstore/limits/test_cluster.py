@@ -17,6 +17,8 @@ pytestmark = pytest.mark.slow
 
 (MAX_CONNECTIONS,) = documented("connections")
 (PER_CONNECTION,) = documented("calls_per_connection")
+MAX_BYTES = 16 << 20
+"""A lower limit for `call_bytes`. Watches cannot reach the real one, and no other call waits."""
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +29,9 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[LimitedNo
     for number, port in enumerate(ports, 1):
         peers = ",".join(f"localhost:{other}" for other in ports if other != port)
         options = f"--id={number}", f"--peers={peers}"
-        cluster.nodes[number] = LimitedNode(directory / str(number), *options, port=port, tick=0.15)
+        cluster.nodes[number] = LimitedNode(
+            directory / str(number), *options, port=port, tick=0.15, max_bytes=MAX_BYTES
+        )
     with cluster:
         yield [cluster.nodes[number] for number in (cluster.leader(), *cluster.followers())]
 
@@ -58,8 +62,7 @@ def test_large_calls_do_not_stop_raft(members: list[LimitedNode], connect: Conne
     term = leader.metric("term")
     poll = long_poll(leader)
     ranges = (interval(b"a" * kv.KV_KEY_MAX, b"b" * kv.KV_KEY_MAX),) * kv.KV_WATCH_RANGES_MAX
-    (limit,) = documented("call_bytes")
-    count = limit // (2 * kv.KV_KEY_MAX * len(ranges)) + 1
+    count = MAX_BYTES // (2 * kv.KV_KEY_MAX * len(ranges)) + 1
     for follower in followers:
         connect(follower).send_in_thread("KV_WATCH", count, ranges=ranges, **poll)
         follower.wait_for_limit("call_bytes")
