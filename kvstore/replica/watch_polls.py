@@ -169,8 +169,7 @@ class WatchPolls:
         try:
             while self._changes and now() < deadline:
                 self._wake_next()
-            while self._due and now() < deadline:
-                self._read(self._due.popleft())
+            self._read_due(deadline)
             while self._behind:  # at least one, so that they cannot starve
                 poll = self._behind.popleft()
                 if poll.has_ended:
@@ -183,8 +182,24 @@ class WatchPolls:
             self._is_scheduled = False
             self._schedule()
 
-    def _read(self, poll: Poll) -> None:
-        """Read a limited part of the history. Then respond, read on later, or sleep."""
+    def _read_due(self, deadline: int) -> None:
+        """Let due polls read until the deadline. Equal ones, as of a fleet, share their events."""
+        now = self._interfaces.clock.now
+        last_query, last_ok = None, None
+        while self._due and now() < deadline:
+            poll = self._due.popleft()
+            watch = poll.watch
+            query = watch.header.name_space, watch.ranges, poll.position, watch.limit, watch.flags
+            if query == last_query and last_ok is not None and last_ok.events:
+                poll.callback(last_ok)
+            else:
+                last_query, last_ok = query, self._read(poll)
+
+    def _read(self, poll: Poll) -> kv.kv_watch_ok | None:
+        """Read a limited part of the history. Then respond, read on later, or sleep.
+
+        Return what was read, or None after an error.
+        """
         watch, state_machine = poll.watch, self._state_machine
         try:
             ok = state_machine.events(
@@ -192,7 +207,7 @@ class WatchPolls:
             )
         except RequestError as error:
             poll.callback(error)
-            return
+            return None
         poll.position = ok.next
         if ok.events or poll.has_ended:
             poll.callback(ok)
@@ -203,3 +218,4 @@ class WatchPolls:
             poll.callback(ok)
         else:
             self._sleep(poll)
+        return ok

@@ -57,8 +57,9 @@ class WatchedStore:
         self.state_machine = StateMachine()
         self.scheduled: list[Callable[[], None]] = []
         self.responses: list[Any] = []
+        self.clock = SimpleNamespace(now=count(step=MS).__next__)
         interfaces: Any = SimpleNamespace(
-            clock=SimpleNamespace(now=count(step=MS).__next__),
+            clock=self.clock,
             scheduler=SimpleNamespace(call_soon=self.scheduled.append),
             random_below=Random(0).randrange,  # noqa: S311 (repeatable)
         )
@@ -146,6 +147,18 @@ def test_many_polls_respond_in_slices() -> None:
     assert 0 < len(store.responses) < 10
     store.run_scheduled()
     assert [len(ok.events) for ok in store.responses] == [1] * 100
+
+
+def test_only_equal_polls_share_their_events() -> None:
+    store = WatchedStore()
+    store.put(b"key")
+    for flags in (0, 0, kv.KV_PREVIOUS):
+        store.watch(single(b"key"), flags=flags)
+    store.clock.now = lambda: 0  # one slice is enough
+    store.put(b"key")
+    first, second, with_previous = store.responses
+    assert first is second
+    assert (first.events[0].previous, with_previous.events[0].previous.key) == (None, b"key")
 
 
 def test_polls_that_are_far_behind_come_last_and_can_end(monkeypatch: pytest.MonkeyPatch) -> None:
