@@ -294,7 +294,7 @@ def test_consecutive_changes_are_sent_in_batches() -> None:
     appends = sum(message.type == raft.MESSAGE_APPEND for message in group.sent)
     group.run(50 * MS)
     assert len(delays) > 50
-    assert max(delays) <= 13 * MS  # includes one message and a disk write in progress
+    assert max(delays) <= 14 * MS  # the deferral, and a millisecond for each message and write
     assert 200 < appends < 500
 
 
