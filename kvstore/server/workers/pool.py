@@ -100,6 +100,7 @@ class WorkerPool:
         self._slots = [_WorkerSlot() for _ in range(options.workers)]
         self._connections_per_worker = max(max_connections // max(options.workers, 1), 1)
         self._relays = create_server(
+            lambda: service.watches.count,
             max_record=PEER_RECORD_MAX,
             max_connections=self._connections_per_worker * max(options.workers, 1),
             flavors=accepted_flavors(options.keytab),

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.json import Decoder
 
+from kvstore.config import MAX_WATCHES
 from kvstore.server.event_loop import raise_connection_limit, run_in_loop
 from kvstore.server.logs import configure
 from kvstore.server.rpc_server import create_server
@@ -111,6 +112,7 @@ class Worker:
             self._hot_gets = HotGets(*ids, open_reader, clock, policy)
             self._relays = Relays(self._hot_gets, self._channel.send)
             self._server = create_server(
+                lambda: MAX_WATCHES,  # a worker cannot tell which calls are watches
                 on_limit=lambda limit: self._reached_limits.update([limit.name]),
                 dispatcher=self._relays,
                 tls=message.tls,

@@ -93,7 +93,9 @@ class AsyncServer:
     `max_queued_total` calls are in progress overall, each connection is limited to one at a time.
     While their arguments take `max_buffered` bytes, that call must be small. If incomplete calls or
     unread replies take as much, the server closes the connection that has most of them. It calls
-    `on_limit` with the name of each limit that delays or closes a connection.
+    `on_limit` with the name of each limit that delays or closes a connection. Calls that wait
+    for an event need not count towards `max_queued_total`: let `count_long_polls` return their
+    number.
 
     With `evict_active`, a new connection always gets in. If none is idle, the server closes the one
     that has gone longest without a call or a reply, even if a call is in progress. A handler can
@@ -119,6 +121,7 @@ class AsyncServer:
         max_connections: int = 4096,
         max_queued: int = 1024,
         max_queued_total: int = 8192,
+        count_long_polls: Callable[[], int] = lambda: 0,
         evict_active: bool = False,
         on_limit: Callable[[LimitName], object] = lambda _: None,
         dispatcher: Dispatcher | None = None,
@@ -133,6 +136,7 @@ class AsyncServer:
             max_connections=max_connections, max_queued=max_queued, **options
         )
         self._max_queued_total = max_queued_total
+        self._count_long_polls = count_long_polls
         self._evict_active = evict_active
         self._on_limit = on_limit
         self._dispatcher = dispatcher
@@ -225,7 +229,11 @@ class AsyncServer:
         if self._connections is None:
             loop = asyncio.get_running_loop()
             runner = HandlerRunner(
-                self._dispatcher or self._core, self._limits, self._max_queued_total, loop
+                self._dispatcher or self._core,
+                self._limits,
+                self._max_queued_total,
+                loop,
+                self._count_long_polls,
             )
             self._connections = Connections(runner, self._on_limit, evict_active=self._evict_active)
             self._tick(self._connections)

@@ -83,7 +83,3 @@ def test_history_has_the_numbers_of_the_code() -> None:
 
 def test_named_rows_are_those_of_the_metric() -> None:
     assert {name for name in ROWS if "`" in name} == {f"`{limit.label}`" for limit in Limit}
-
-
-def test_watches_leave_room_for_other_calls() -> None:
-    assert rpc_server.MAX_CALLS - MAX_WATCHES >= 8 * rpc_server.MAX_CALLS_PER_CONNECTION
