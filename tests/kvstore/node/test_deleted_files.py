@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,6 +16,7 @@ from kvstore.node import deleted_files
 from kvstore.node.node import Node
 from kvstore.replica.corruption import NO_CONTENT
 from kvstore.storage.directory import DirectoryLock, next_incarnation, read_identity
+from kvstore.storage.snapshots import SnapshotStore
 from kvstore.storage.vfs import OsVfs
 from tests.kvstore.cluster import Kvd
 from tests.kvstore.node.test_node import serving, soon, wait_until
@@ -136,6 +139,30 @@ async def test_stop_finds_deleted_files(
         await fill(node)
         await wait_until(lambda: list(directory.glob("snapshots/*.snapshot")))
         delete(directory)
+    async with serving(directory, **SETTINGS) as node:
+        assert node.state_machine.keys == KEY_COUNT
+
+
+async def test_directory_is_deleted_while_old_snapshots_are_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deleted_files, "CHECK_INTERVAL_NS", 1 << 62)  # no regular check
+    directory, remove_old, deletions = tmp_path / "node", SnapshotStore.remove_old, []
+    is_filled = threading.Event()
+
+    def delete_meanwhile(store: SnapshotStore, points: Any) -> None:
+        remove_old(store, points)
+        if not deletions:
+            is_filled.wait(60)
+            delete_directory(directory)
+            deletions.append(points)
+            OsVfs().sync_directory(directory / "snapshots")  # the last step of `remove_old`
+
+    async with serving(directory, **SETTINGS) as node:
+        monkeypatch.setattr(SnapshotStore, "remove_old", delete_meanwhile)
+        await fill(node)
+        is_filled.set()
+        await wait_until(lambda: deletions)
     async with serving(directory, **SETTINGS) as node:
         assert node.state_machine.keys == KEY_COUNT
 
