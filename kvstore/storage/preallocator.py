@@ -43,7 +43,7 @@ class Preallocator:
         """Create a spare segment if there is none. Raises `DiskFullError`, `OSError`."""
         with self._lock:
             if self.spare is None:
-                self.spare = self._create_file(self.size)
+                self.spare = self._create_file(self.size, is_spare=True)
 
     def start_segment(self, header: SegmentHeader) -> tuple[Path, File]:
         """Turn the spare segment, or a new one, into the one described by `header`.
@@ -59,7 +59,7 @@ class Preallocator:
             if file is not None and (header.size > self.size or not file.is_at(self._path)):
                 file.close()
                 file = None
-            file = file or self._create_file(header.size)
+            file = file or self._create_file(header.size, is_spare=False)
             try:
                 file.write(0, pack_segment_header(header))
                 file.sync()
@@ -80,7 +80,12 @@ class Preallocator:
                 self.spare.close()
                 self.spare = None
 
-    def _create_file(self, size: int) -> File:
+    def _create_file(self, size: int, *, is_spare: bool) -> File:
+        """Create a file of zeros.
+
+        A spare is synced after each write, since one large sync would delay the appends that go on
+        meanwhile. Otherwise the log is waiting for the file, and the caller syncs it once.
+        """
         self._vfs.make_directory(self._directory)  # it may have been deleted
         if SPARE_NAME in self._vfs.names(self._directory):
             self._vfs.remove(self._path)
@@ -89,10 +94,10 @@ class Preallocator:
         except OSError as error:
             raise self._translate_disk_full(error) from error
         try:
-            # Sync after each write, since one large sync at the end would delay other appends.
             for offset in range(0, size, len(_ZEROS)):
                 file.write(offset, _ZEROS[: size - offset])
-                file.sync()
+                if is_spare:
+                    file.sync()
         except OSError as error:
             raise self._discard(file, error) from error
         return file

@@ -364,6 +364,18 @@ def test_new_segment_is_fully_allocated(tmp_path: Path) -> None:
         assert directory.stat().st_mode & 0o077 == 0
 
 
+def test_larger_first_segment_needs_no_more_syncs() -> None:
+    """On a slow disk, the number of syncs decides how long the first start of a node takes."""
+
+    def count_syncs(segment_size: int) -> int:
+        disk = FaultyDisk(seed=0)
+        disk.sync_fails_in = allowed = 1000
+        Wal.create(DIRECTORY, OWNER, segment_size=segment_size, vfs=disk).close()
+        return allowed - disk.sync_fails_in
+
+    assert count_syncs(4 << 20) == count_syncs(4096) > 0
+
+
 @pytest.mark.parametrize("data", [b"x", b"\0"])
 def test_largest_entry_fits_in_segment(tmp_path: Path, data: bytes) -> None:
     state, point = raft.hard_state(term=1, vote=1, commit=0), SnapshotPoint(4, 1)
