@@ -10,7 +10,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvstore._generated import admin, kv
-from kvstore.engine.results import MemberView
+from kvstore.engine.results import MemberView, spare_voters
 from kvstore.memory import resident_bytes
 from kvstore.peers.addresses import is_loopback
 from kvstore.service.procedures import MEMBER_LIST, STATUS
@@ -308,7 +308,7 @@ def problems(
         message = "There is no leader, so the cluster accepts no changes."
         if not has_voters:
             message = "etcd has no quorum, or does not reply: changes and most reads fail."
-        elif _spare_members(members) < 0 and not any(member.is_rejected for member in members):
+        elif spare_voters(members) < 0 and not any(member.is_rejected for member in members):
             message += " Start the members that cannot be reached: a majority must run."
         yield Problem("error", "no_leader", node_id=None, message=message)
     for alarm in node.alarms:
@@ -337,7 +337,7 @@ def problems(
 
 
 def _unreachable(members: Sequence[MemberView]) -> Iterator[Problem]:
-    spare = _spare_members(members)
+    spare = spare_voters(members)
     for member in members:
         if member.reachable:
             continue
@@ -349,9 +349,3 @@ def _unreachable(members: Sequence[MemberView]) -> Iterator[Problem]:
         if member.voter and spare == 0:
             message += " If another member fails, the cluster accepts no changes."
         yield Problem("error" if spare < 0 else "warning", "unreachable", member.id, message)
-
-
-def _spare_members(members: Sequence[MemberView]) -> int:
-    """Return how many voters can still fail; a negative number if the majority is already lost."""
-    voters = [member for member in members if member.voter]
-    return sum(member.reachable for member in voters) - (len(voters) // 2 + 1)
