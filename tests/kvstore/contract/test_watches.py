@@ -6,7 +6,7 @@ followed by a slash.
 
 from __future__ import annotations
 
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
 
@@ -50,16 +50,15 @@ def test_follow_begins_with_values(store: Store, name: str) -> None:
 @pytest.mark.slow_repetitions
 def test_watch_continues_on_any_node(nodes: Nodes, name: str) -> None:
     """Read events from the two nodes in turn while another thread writes."""
-    with nodes.connect(nodes.first.server) as store:
+    with nodes.connect(nodes.first.server) as store, ThreadPoolExecutor(1) as pool:
         first = store.put(name, "0").revision
 
         def write() -> None:
             for number in range(1, 200):
-                store.put(name, str(number))
-                store.put("noise", "x")
+                store.put(name, str(number), timeout=60)
+                store.put("noise", "x", timeout=60)
 
-        thread = threading.Thread(target=write)
-        thread.start()
+        writer = pool.submit(write)
         values: list[bytes] = []
         revision = first
         while len(values) < 200:
@@ -68,9 +67,12 @@ def test_watch_continues_on_any_node(nodes: Nodes, name: str) -> None:
                 nodes.connect(node.server) as reader,
                 reader.watch(name, revision=revision) as events,
             ):
-                values += [event.item.value for event in events.poll(10.0)]
+                new_values = [event.item.value for event in events.poll(10.0)]
                 revision = events.revision
-        thread.join(60)
+            values += new_values
+            if not new_values and writer.done():
+                break
+        writer.result()
     assert values == [b"%d" % number for number in range(200)]
 
 
