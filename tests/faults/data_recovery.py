@@ -19,6 +19,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import NamedTuple, Self, TypeAlias
@@ -27,8 +28,8 @@ import kvstore
 from kvstore.client.results import DeleteResult, PutResult
 from kvstore.errors import KvError
 from tests.faults.clients import Worker
-from tests.faults.network import CLIENT_HOST, PORT, RemoteCluster, RemoteKvd, address
-from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, started, within
+from tests.faults.network import CLIENT_HOST, PORT, RemoteCluster, RemoteKvd, address, thread_on
+from tests.kvstore.cluster import ENVIRONMENT, Kvd, despite_slow_disks, kvctl, run, started, within
 from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd
 
 TIMEOUT = 60.0
@@ -338,11 +339,16 @@ class Scenario:
                     server = f"exec {line[:-2]} 2>&1"
                     stack.enter_context(started(*new_host, server, env=environment, stdout=log))
                 else:
-                    process = run(*shell, line, cwd=directory, env=environment)
+                    command = partial(run, *shell, line, cwd=directory, env=environment)
+                    process = despite_slow_disks(command)
                     output += process.stdout + process.stderr
                     if process.returncode:
                         return output, None
-            return output, read_content(result_address)
+            # A copy of the cluster still lists the old members, which a client would fall back on.
+            # The new host cannot reach them.
+            host = NEW if result_address.startswith(address(NEW)) else CLIENT_HOST
+            with thread_on(self.cluster.network.hosts[host]):
+                return output, read_content(result_address)
 
     def _fill_in(self, runbook: Runbook, directory: Path) -> tuple[list[str], str]:
         """Fill in a runbook. Return its commands, and the address of its result.

@@ -194,7 +194,7 @@ def remove_directory(path: Path) -> None:
 
 
 def alarms(node: Kvd) -> set[tuple[int, int]]:
-    return {(alarm.kind, alarm.node_id) for alarm in node.status().alarms}
+    return {(alarm.kind, alarm.node_id) for alarm in node.alarms()}
 
 
 def check_healed(cluster: Cluster, leader: int, file: Path) -> None:
@@ -204,7 +204,8 @@ def check_healed(cluster: Cluster, leader: int, file: Path) -> None:
     assert kvctl("health", server=node.server).returncode == 1
     assert within(TIMEOUT, lambda: not file.exists())
     errors = node.stop()
-    assert f"ERROR: {file}: " in errors
+    # The node has tried to read the file, or its regular check of all files came first.
+    assert any("ERROR: " in line and file.name in line for line in errors.splitlines()), errors
     node.start()
     assert within(TIMEOUT, lambda: not alarms(node))
 

@@ -42,7 +42,7 @@ def test_deleted_files_lose_no_changes(tmp_path: Path) -> None:
             for node in cluster.nodes.values():
                 load.use_new_keys()
                 assert within(TIMEOUT, (node.directory / LAST_FILE).exists), SEED
-                assert within(TIMEOUT, lambda node=node: node.status().alarms), SEED
+                assert within(TIMEOUT, node.alarms), SEED
                 load.wait_for_progress()
             for node in cluster.nodes.values():
                 load.use_new_keys()

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from threading import Thread
 
 import pytest
@@ -20,8 +21,8 @@ import kvstore
 from kvstore._generated import kv
 from kvstore.cli.exit_codes import ExitCode
 from rpcgen_py.runtime.transport.client import connect
-from tests.faults.network import CLIENT_HOST, RemoteCluster
-from tests.kvstore.cluster import kvctl, within
+from tests.faults.network import CLIENT_HOST, RemoteCluster, thread_on
+from tests.kvstore.cluster import CompletedProcess, despite_slow_disks, kvctl, within
 from tests.kvstore.service.calls import Calls, arguments
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
@@ -216,7 +217,13 @@ def test_registration_returns_after_outage_but_lock_stays_lost(
         first = store.get("services/me")
         remote.network.split([CLIENT_HOST], [leader, *remote.others(leader)])
         assert within(TIMEOUT, lambda: losses == ["lost"])
-        time.sleep(5.0)  # until the leases have expired in the cluster too
+        # Wait until the leases have expired in the cluster too.
+        with (
+            thread_on(remote.network.hosts[leader]),
+            kvstore.connect(servers, timeout=TIMEOUT) as witness,
+        ):
+            assert within(TIMEOUT, lambda: witness.get("services/me") is None)
+            assert within(TIMEOUT, lambda: witness.election("mine").leader() is None)
         remote.network.heal()
         assert within(TIMEOUT, lambda: store.get("services/me") not in {None, first})
         assert store.get("services/me").value == b"here"
@@ -254,12 +261,16 @@ def test_status_commands_work_without_reaching_leader(remote: RemoteCluster) -> 
     leader, servers = leader_first(remote)
     assert kvctl("put", "k", "v", server=servers).returncode == ExitCode.SUCCESS
     hide_from_clients(remote, leader)
+
+    def run_in_time(words: str) -> CompletedProcess:
+        with time_limit():
+            return kvctl(*words.split(), server=servers)
+
     for words, code in (
         ("member list", ExitCode.SUCCESS),
         ("status", ExitCode.UNAVAILABLE),  # one node does not reply
         ("health", ExitCode.UNAVAILABLE),
         ("get k", ExitCode.SUCCESS),
     ):
-        with time_limit():
-            result = kvctl(*words.split(), server=servers)
-            assert (result.returncode, bool(result.stdout)) == (code, True), result
+        result = despite_slow_disks(partial(run_in_time, words))
+        assert (result.returncode, bool(result.stdout)) == (code, True), result

@@ -125,7 +125,7 @@ def copy_node(cluster: Cluster, node: int, directory: Path) -> Kvd:
 
 def alarm_messages(cluster: Cluster, node: int) -> str:
     """Return the alarms about a node, as the node itself reports them."""
-    alarms = cluster.nodes[node].status().alarms
+    alarms = cluster.nodes[node].alarms()
     return "".join(alarm.message for alarm in alarms if alarm.node_id == node)
 
 
@@ -164,7 +164,7 @@ def test_copy_is_rejected_while_node_is_frozen(tmp_path: Path) -> None:
         ):
             witness = cluster.nodes[cluster.others(node)[0]]
             assert within(
-                30, lambda: any(COPY_MESSAGE in alarm.message for alarm in witness.status().alarms)
+                30, lambda: any(COPY_MESSAGE in alarm.message for alarm in witness.alarms())
             )
             assert not is_serving(copy)
             copy.kill()
@@ -232,12 +232,12 @@ def test_copy_replaces_only_unreachable_node(tmp_path: Path) -> None:
             first_node = cluster.nodes[first]
             assert within(
                 30,
-                lambda: any(COPY_MESSAGE in alarm.message for alarm in first_node.status().alarms),
+                lambda: any(COPY_MESSAGE in alarm.message for alarm in first_node.alarms()),
             )
             assert not is_serving(copy)
             copy.kill()
         # The copy lacks the entry with the alarm. Copy the directory again while it is idle.
-        assert within(60, lambda: not first_node.status().alarms)
+        assert within(60, lambda: not first_node.alarms())
         cluster.nodes[node].pause()
         shutil.rmtree(directory)
         shutil.copytree(cluster.nodes[node].directory, directory)
@@ -252,7 +252,7 @@ def test_copy_replaces_only_unreachable_node(tmp_path: Path) -> None:
             cluster.network.heal()
             assert within(
                 30,
-                lambda: any(COPY_MESSAGE in alarm.message for alarm in first_node.status().alarms),
+                lambda: any(COPY_MESSAGE in alarm.message for alarm in first_node.alarms()),
             )
             assert not is_serving(cluster.nodes[node])
             assert is_serving(copy)

@@ -64,7 +64,8 @@ def test_changes_left_on_one_node_are_recovered(tmp_path: Path, crashes_as_leade
 
         def alarm() -> str:
             (status, *_) = json.loads(kvctl("-o", "json", "status", server=majority).stdout)
-            return "".join(alarm["message"] for alarm in status["alarms"])
+            alarms = [alarm for alarm in status["alarms"] if alarm["kind"] != "slow disk"]
+            return "".join(alarm["message"] for alarm in alarms)
 
         assert within(READY_WITHIN, alarm)
         assert f"nodes {holder} and " in alarm()

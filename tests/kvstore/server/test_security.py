@@ -117,7 +117,7 @@ def test_client_certificate_is_required(
     node = Kvd(tmp_path / "node", *tls_flags(certificates), f"--workers={workers}")
     node.tls = authority().client
     with node:
-        with kvstore.connect(node.server, tls=node.tls) as store:
+        with kvstore.connect(node.server, tls=node.tls, timeout=60) as store:
             store.put("k", "v")
 
             def is_hot() -> bool:
