@@ -4,6 +4,7 @@
                      │                  ├─► directories         their entries and their times
                      └─► file_cleaner   ├─► write_back_cache    files that clients are writing
                                         ├─► duplicate_requests  calls that clients may retransmit
+                                        ├─► late_calls          calls that clients have given up
                                         ├─► attributes          such as inode numbers
                                         └─► store ──► KvService, engine
 

@@ -17,11 +17,14 @@ from __future__ import annotations
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec.structs import asdict
+
 from kvstore._generated import kv, nfs3
 from kvstore.mvcc.keyspace import prefix_end
 from kvstore.nfs import attributes, names
 from kvstore.nfs.directories import BoundedDict
-from kvstore.nfs.store import InProcessCall, compare, put
+from kvstore.nfs.late_calls import ArrivedCall
+from kvstore.nfs.store import compare, put
 from kvstore.nfs.write_back_cache import CachedFile, NfsError, client_id
 from kvstore.service.procedures import single_key_range
 
@@ -29,7 +32,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from kvstore.nfs.store import VolumeStore
-    from rpcgen_py.runtime.context import Context
 
 _RECORDS: Final = names.VOLUME_PREFIX + b"reply/"
 
@@ -40,23 +42,20 @@ _RETENTION: Final = 600.0
 """Seconds during which a client can safely retry a call. Nodes delete older records."""
 
 
-class ChangeCall(InProcessCall, eq=False):
+class ChangeCall(ArrivedCall, eq=False, kw_only=True):
     """A client's call that creates, renames or removes something, and the key of its record."""
 
-    record_key: bytes = b""
-    digest: bytes = b""
+    record_key: bytes
+    digest: bytes
 
 
-def change_call(context: Context, arg: object) -> ChangeCall:
+def change_call(call: ArrivedCall, arg: object) -> ChangeCall:
     """Return the call with its record key and digest, which are the same on all nodes."""
-    procedure = context.procedure
-    content = b"%d %d " % (context.xid, procedure.number) + procedure.pack_args(arg)
+    procedure = call.context.procedure
+    content = b"%d %d " % (call.xid, procedure.number) + procedure.pack_args(arg)
     return ChangeCall(
-        context.peer,
-        context.xid,
-        context.deadline,
-        context.identity,
-        record_key=_RECORDS + b"%s/%d" % (client_id(context), context.xid % _SLOTS),
+        **asdict(call),
+        record_key=_RECORDS + b"%s/%d" % (client_id(call), call.xid % _SLOTS),
         digest=names.hash_of(content).hex().encode(),
     )
 

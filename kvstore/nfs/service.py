@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
     from kvstore.nfs.directories import DirectoryEntry
     from kvstore.nfs.duplicate_requests import ChangeCall
+    from kvstore.nfs.late_calls import ArrivedCall
+    from kvstore.nfs.store import Caller
     from kvstore.service.kv_service import KvService
     from rpcgen_py.runtime.context import Context, Identity
     from rpcgen_py.runtime.program import Procedure as AnyProcedure
@@ -41,8 +43,9 @@ _STATUS_FOR_CODE: Final = {
     kv.KV_COMPACTED: Status.NFS3ERR_BAD_COOKIE,
     kv.KV_FUTURE_REVISION: Status.NFS3ERR_BAD_COOKIE,  # the store was restored from a backup
     kv.KV_FAILED: Status.NFS3ERR_IO,
+    kv.KV_STALE: Status.NFS3ERR_JUKEBOX,  # only the client knows if it still wants the change
 }
-"""The NFS status for each error code. Any other code tells the client to retry later."""
+"""The NFS status for each error code. For other codes, the node retries first, then the client."""
 
 _RETRY_TIMEOUT: Final = 4.0
 """Seconds for which the node retries a rejected call itself. A client would wait 5 s to retry."""
@@ -84,6 +87,16 @@ _MAX_CACHED_ATTRIBUTES: Final = 10_000
 """Maximum number of files whose attributes are cached."""
 
 
+def _record_arrival(procedure: Procedure) -> Procedure:
+    """Give a procedure an `ArrivedCall` as its context, which stays the same in all retries."""
+
+    @wraps(procedure)
+    async def run(self: NfsService, arg: Any, context: Context) -> Any:
+        return await procedure(self, arg, self.volume.record_arrival(context))
+
+    return run
+
+
 def _handle_errors(
     make_failure: Callable[..., Any], *fields: Any
 ) -> Callable[[Procedure], Procedure]:
@@ -114,7 +127,7 @@ def _replay_result(make_reply: Callable[..., Any]) -> Callable[[Procedure], Proc
 
     def decorate(procedure: Procedure) -> Procedure:
         @wraps(procedure)
-        async def run(self: NfsService, arg: Any, context: Context) -> Any:
+        async def run(self: NfsService, arg: Any, context: ArrivedCall) -> Any:
             call = change_call(context, arg)
             try:
                 file = await procedure(self, arg, call)
@@ -312,13 +325,13 @@ class NfsService(nfs3.NFS_V3AsyncServer):
         return attributes
 
     def _show_attributes(
-        self, context: Context, handle: bytes, file: CachedFile
+        self, context: Caller, handle: bytes, file: CachedFile
     ) -> nfs3.post_op_attr_TRUE:
         """Return a file's attributes, and record which version of the file the client has seen."""
         self.volume.record_seen(context, file)
         return self._attributes(handle, file)
 
-    def _wcc_data(self, context: Context, handle: bytes, file: CachedFile | None) -> nfs3.wcc_data:
+    def _wcc_data(self, context: Caller, handle: bytes, file: CachedFile | None) -> nfs3.wcc_data:
         attributes = (
             _NO_ATTRIBUTES if file is None else self._show_attributes(context, handle, file)
         )
@@ -329,8 +342,9 @@ class NfsService(nfs3.NFS_V3AsyncServer):
         file = await self.volume.find(context, arg.data)
         return nfs3.GETATTR3res_NFS3_OK(self._show_attributes(context, arg.data, file).attributes)
 
+    @_record_arrival
     @_handle_errors(nfs3.SETATTR3res, _NO_WCC_DATA)
-    async def NFSPROC3_SETATTR(self, arg: nfs3.SETATTR3args, context: Context) -> Any:
+    async def NFSPROC3_SETATTR(self, arg: nfs3.SETATTR3args, context: ArrivedCall) -> Any:
         """Change the size, the modification time and the executable bit.
 
         Many programs also set the owner and other mode bits; these are silently ignored.
@@ -385,8 +399,9 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             nfs3.READ3resok(self._attributes(handle, file), len(data), end >= len(value), data)
         )
 
+    @_record_arrival
     @_handle_errors(nfs3.WRITE3res_default, _NO_WCC_DATA)
-    async def NFSPROC3_WRITE(self, arg: nfs3.WRITE3args, context: Context) -> Any:
+    async def NFSPROC3_WRITE(self, arg: nfs3.WRITE3args, context: ArrivedCall) -> Any:
         handle, data, how = arg.file.data, arg.data[: arg.count], nfs3.stable_how
         file = await self.volume.find(context, handle)
         saved_file = await self.volume.write(
@@ -401,8 +416,9 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             )
         )
 
+    @_record_arrival
     @_handle_errors(nfs3.COMMIT3res_default, _NO_WCC_DATA)
-    async def NFSPROC3_COMMIT(self, arg: nfs3.COMMIT3args, context: Context) -> Any:
+    async def NFSPROC3_COMMIT(self, arg: nfs3.COMMIT3args, context: ArrivedCall) -> Any:
         handle, write_cache = arg.file.data, self.volume.write_cache
         file = await self.volume.find(context, handle)
         saved_file = await write_cache.commit(context, file.path)
@@ -420,6 +436,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             )
         )
 
+    @_record_arrival
     @_handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
     @_replay_result(_creation_reply)
     async def NFSPROC3_CREATE(self, arg: nfs3.CREATE3args, context: ChangeCall) -> Any:
@@ -436,12 +453,14 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             and _is_executable(new_attributes.mode) is True,
         )
 
+    @_record_arrival
     @_handle_errors(nfs3.REMOVE3res, _NO_WCC_DATA)
     @_replay_result(lambda *_: _REMOVE_REPLY)
     async def NFSPROC3_REMOVE(self, arg: nfs3.diropargs3, context: ChangeCall) -> Any:
         directory = await self.volume.find(context, arg.dir.data)
         await self.volume.remove(context, directory, arg.name)
 
+    @_record_arrival
     @_handle_errors(nfs3.RENAME3res, _NO_WCC_DATA, _NO_WCC_DATA)
     @_replay_result(lambda *_: nfs3.RENAME3res(Status.NFS3_OK, _NO_WCC_DATA, _NO_WCC_DATA))
     async def NFSPROC3_RENAME(self, arg: nfs3.RENAME3args, context: ChangeCall) -> Any:
@@ -460,12 +479,14 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             nfs3.LOOKUP3resok(nfs3.nfs_fh3(handle), attributes, _NO_ATTRIBUTES)
         )
 
+    @_record_arrival
     @_handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
     @_replay_result(_creation_reply)
     async def NFSPROC3_MKDIR(self, arg: nfs3.MKDIR3args, context: ChangeCall) -> Any:
         directory = await self.volume.find(context, arg.where.dir.data)
         return await self.volume.make_directory(context, directory, arg.where.name)
 
+    @_record_arrival
     @_handle_errors(nfs3.REMOVE3res, _NO_WCC_DATA)
     @_replay_result(lambda *_: _REMOVE_REPLY)
     async def NFSPROC3_RMDIR(self, arg: nfs3.diropargs3, context: ChangeCall) -> Any:

@@ -22,6 +22,7 @@ from kvstore.nfs.attributes import Attributes
 from kvstore.nfs.directories import BoundedDict, Directories
 from kvstore.nfs.duplicate_requests import ChangeReplyCache
 from kvstore.nfs.handles import Handles, fileid_in, is_handle_of
+from kvstore.nfs.late_calls import ArrivedCall
 from kvstore.nfs.renames import RenameOperations, exists_compare, is_empty_compare
 from kvstore.nfs.store import compare, put, range_between
 from kvstore.nfs.write_back_cache import CachedFile, NfsError, WriteBackCache, client_host
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from kvstore.nfs.duplicate_requests import ChangeCall
     from kvstore.nfs.store import Caller, VolumeStore
     from kvstore.nfs.write_back_cache import Client
+    from rpcgen_py.runtime.context import Context
 
 Status: Final = nfs3.nfsstat3
 
@@ -69,6 +71,18 @@ class Volume:
         self.handles = Handles(store)
         self._unlinked: BoundedDict[bytes, CachedFile] = BoundedDict(64)
         """Files that were removed while open, by their new path."""
+
+    def record_arrival(self, context: Context) -> ArrivedCall:
+        """Return the caller for a change that has just arrived."""
+        return ArrivedCall(
+            context.peer,
+            context.xid,
+            context.deadline,
+            context.identity,
+            context=context,
+            arrival_time=monotonic(),
+            arrival_revision=self._store.engine.state_machine.revision,
+        )
 
     # ------------------------------------------------------------------ lookup
 
@@ -328,7 +342,7 @@ class Volume:
 
     async def set_attributes(
         self,
-        caller: Caller,
+        caller: ArrivedCall,
         file: CachedFile,
         *,
         time: Time | None,
@@ -375,7 +389,7 @@ class Volume:
                 raise NfsError(Status.NFS3ERR_STALE)
             file = current_file
 
-    async def resize(self, caller: Caller, file: CachedFile, size: int) -> CachedFile:
+    async def resize(self, caller: ArrivedCall, file: CachedFile, size: int) -> CachedFile:
         """Truncate a file to this size, or pad it with zeros."""
 
         def edit(data: bytearray) -> None:
@@ -393,7 +407,7 @@ class Volume:
         return await self._stat(caller, file.path) or file
 
     async def write(
-        self, caller: Caller, file: CachedFile, offset: int, data: bytes, *, stable: bool
+        self, caller: ArrivedCall, file: CachedFile, offset: int, data: bytes, *, stable: bool
     ) -> CachedFile | None:
         """Write to a file. Return None if the data is not stored yet."""
         end = offset + len(data)
@@ -406,7 +420,7 @@ class Volume:
 
     async def _edit(
         self,
-        caller: Caller,
+        caller: ArrivedCall,
         file: CachedFile,
         part: tuple[int, int],
         edit: Callable[[bytearray], None],

@@ -47,6 +47,7 @@ from kvstore.service.procedures import single_key_range
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
+    from kvstore.nfs.late_calls import ArrivedCall
     from kvstore.nfs.store import Caller, VolumeStore
 
 MAX_DRAFTS: Final = 10_000
@@ -181,21 +182,26 @@ class WriteBackCache:
 
     # ------------------------------------------------------------------ changes
 
-    async def empty(self, caller: Caller, path: bytes, file: CachedFile | None = None) -> None:
+    async def empty(self, caller: ArrivedCall, path: bytes, file: CachedFile | None = None) -> None:
         """Empty a file. If `file` is None, create a file at `path` unless there is one."""
         revision = file.revision if file else 0
         self._make_room()
         async with self._draft(caller, path) as draft:
+            has_data = draft.data or (file and file.value)
+            caller.check_is_current(max(revision, draft.revision) if has_data else 0)
             if not draft.mark:
                 key = _mark_key(caller, path)
                 value = _Mark(self._store.engine.node_id, revision, path).pack()
-                if revision:  # unconditional: `_save` and `_finish` handle newer versions
-                    mark = await self._store.put(caller, key, value)
-                else:
-                    missing = compare(single_key_range(path), 0)
-                    mark = await self._store.change(caller, put(key, value), compares=[missing])
-                    if not mark:
+                is_unchanged = compare(single_key_range(path), revision)
+                mark = await self._store.change(caller, put(key, value), compares=[is_unchanged])
+                if not mark:
+                    if not revision:
                         return
+                    # The newer version may be the client's own, whose next write must keep it.
+                    if item := await self._store.get(path):
+                        caller.check_is_current(item.mod_revision)
+                    # Unconditional: `_save` and `_finish` handle newer versions.
+                    mark = await self._store.put(caller, key, value)
                 draft.mark = draft.revision = mark
                 draft.stored_revision = revision
                 draft.attributes = file.attributes if file else _new_file_attributes(path, mark)
@@ -203,7 +209,7 @@ class WriteBackCache:
 
     async def write(
         self,
-        caller: Caller,
+        caller: ArrivedCall,
         path: bytes,
         edit: Callable[[bytearray], None],
         part: tuple[int, int],
@@ -237,6 +243,7 @@ class WriteBackCache:
                     ) = await self._read_stored(caller, path, seen_revision)
                 elif stable:
                     data = data.copy()  # keep the draft, as the change may fail
+                caller.check_is_current(max(stored_revision, mark))
                 gaps = [*draft.gaps, (len(data), start)]
                 edit(data)
                 if not stable:
@@ -262,7 +269,7 @@ class WriteBackCache:
                     draft.clear()
                     return file
 
-    async def commit(self, caller: Caller, path: bytes) -> CachedFile | None:
+    async def commit(self, caller: ArrivedCall, path: bytes) -> CachedFile | None:
         """Store the data that the client has written. Return None if there was none."""
         if (client_host(caller), path) not in self._drafts:
             return None
@@ -364,7 +371,7 @@ class WriteBackCache:
             if is_new and client == client_host(caller):
                 await self._finish_draft(path, draft)
 
-    async def flush(self, caller: Caller, path: bytes) -> bool:
+    async def flush(self, caller: ArrivedCall, path: bytes) -> bool:
         """Store the client's changes to a file, or to all files in a directory.
 
         This happens before a rename or removal. Return whether there were any changes.
@@ -442,7 +449,7 @@ class WriteBackCache:
 
     async def _save(
         self,
-        caller: Caller,
+        caller: ArrivedCall,
         path: bytes,
         file_attributes: Attributes,
         data: bytes,
@@ -484,6 +491,7 @@ class WriteBackCache:
                 attributes.moved_file_key(file_attributes.identity),
             )
             if item is not None:  # another client has changed it
+                caller.check_is_current(item.mod_revision)
                 stored_attributes = attributes.read(path, item.create_revision, record)
                 needs_record = stored_attributes.identity != file_attributes.identity
                 is_gone = needs_record  # another file has replaced it

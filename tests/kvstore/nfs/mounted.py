@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from time import monotonic, sleep
 from typing import Any
 
 from msgspec.structs import replace
@@ -54,6 +55,24 @@ def check_status(result: Any) -> Any:
     if result.status != Status.NFS3_OK:
         raise StatusError(result.status)
     return result
+
+
+class PatientCalls(Calls):
+    """Calls that are repeated for a while if the node replies "try again later", as on Linux."""
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        call_once = super().__getattr__(name)
+
+        def call(*arguments: Any, **options: Any) -> Any:
+            deadline = monotonic() + 30
+            while True:
+                result = call_once(*arguments, **options)
+                is_final = getattr(result, "status", None) != Status.NFS3ERR_JUKEBOX
+                if is_final or monotonic() > deadline:
+                    return result
+                sleep(0.1)
+
+        return call
 
 
 class MountedVolume:
@@ -201,4 +220,4 @@ def mount(
         connect(f"tcp://{server}", program=nfs, auth=auth or credentials(), **options) as files,
         connect(f"tcp://{server}", program=mounts, auth=credentials(), **options) as directories,
     ):
-        yield MountedVolume(Calls(nfs, files), Calls(mounts, directories), directory)
+        yield MountedVolume(PatientCalls(nfs, files), Calls(mounts, directories), directory)

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ import kvstore
 from kvstore._generated import kv, nfs3
 from kvstore.mvcc.command_results import RequestError
 from kvstore.nfs.attributes import Attributes
+from kvstore.nfs.late_calls import ArrivedCall
 from kvstore.nfs.store import InProcessCall, VolumeStore, delete
 from kvstore.nfs.write_back_cache import DATA_TIMEOUT, CachedFile, WriteBackCache
 from kvstore.service.policy import Policy
@@ -261,7 +262,9 @@ def test_marks_are_removed_once_quorum_returns() -> None:
         return [None]
 
     async def use(store: Any) -> None:
-        cache, caller = WriteBackCache(store), InProcessCall()
+        context = Mock(cancelled=lambda: False)
+        caller = ArrivedCall(context=context, arrival_time=0.0, arrival_revision=3)
+        cache = WriteBackCache(store)
         file = CachedFile(b"file", revision=3, attributes=Attributes(), value=b"old")
         await cache.empty(caller, b"file", file)
         await asyncio.sleep(2 * DATA_TIMEOUT)
@@ -273,7 +276,7 @@ def test_marks_are_removed_once_quorum_returns() -> None:
 
     store = SimpleNamespace(
         engine=SimpleNamespace(node_id=1),
-        put=AsyncMock(return_value=4),
+        change=AsyncMock(return_value=4),
         range=AsyncMock(return_value=SimpleNamespace(items=())),
         get_all=get_all,
         discard=AsyncMock(),

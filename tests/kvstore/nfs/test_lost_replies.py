@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import os
-import socket
-import struct
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -17,42 +14,11 @@ import kvstore
 from kvstore._generated import nfs3
 from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import Cluster, Kvd, run_in_threads, small_disk, within
-from tests.kvstore.nfs.interrupting_relay import LAST_FRAGMENT, NFS, InterruptingRelay
+from tests.kvstore.nfs.interrupting_relay import InterruptingRelay
 from tests.kvstore.nfs.mounted import NO_ATTRIBUTES, MountedVolume, Status, StatusError, keys, mount
+from tests.kvstore.nfs.raw_calls import Call
 
 pytestmark = pytest.mark.never_retried
-
-HEADER: Final = struct.Struct(">10I")
-"""The header of a call without credentials (RFC 5531)."""
-
-REPLY_HEADER_SIZE: Final = 28
-"""The offset of the result in a reply, including the record mark."""
-
-
-class Call:
-    """A call with a unique xid, which stays the same when the call is retransmitted."""
-
-    _last_xid = 1 << 20
-
-    def __init__(self, name: str, arg: Any) -> None:
-        Call._last_xid += 1
-        self.procedure = getattr(nfs3.NFS_V3, f"NFSPROC3_{name}")
-        # An RPC version 2 call to an NFSv3 procedure, without credentials.
-        header = HEADER.pack(self._last_xid, 0, 2, NFS, 3, self.procedure.number, 0, 0, 0, 0)
-        record = header + self.procedure.pack_args(arg, limit=1 << 20)
-        self._record = struct.pack(">I", len(record) | LAST_FRAGMENT) + record
-
-    def get_result(self, port: int) -> Any:
-        """Send the call and return its result. Reconnect and retransmit until a reply arrives."""
-        reply = b""
-        while not reply:
-            address = "localhost", port
-            with suppress(ConnectionError), socket.create_connection(address) as connection:
-                connection.sendall(self._record)
-                reply = connection.recv(4096)
-        unpack = self.procedure.unpack_result
-        result, _ = unpack(reply, REPLY_HEADER_SIZE, len(reply), 1 << 20)
-        return result
 
 
 def exclusive_file(volume: MountedVolume) -> nfs3.CREATE3args:

@@ -1,0 +1,37 @@
+"""Protection of files from calls that a node executes after their client has moved on.
+
+A call may wait at a node for seconds, for example during an election. Meanwhile its client may fail
+over, repeat the call on another node, and write new data. The old call must not empty or overwrite
+that data. So a node rejects a change to a file's content if the client has disconnected. It cannot
+always notice that, so it also rejects a change that has waited long, if the file has changed since
+the call arrived. A client that is still there sends the call again.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from kvstore._generated import kv
+from kvstore.mvcc.command_results import RequestError
+from kvstore.nfs.store import InProcessCall
+
+if TYPE_CHECKING:
+    from rpcgen_py.runtime.context import Context
+
+FAILOVER_TIME: Final = 1.0
+"""Minimum seconds that a client waits for a reply before it silently moves to another node."""
+
+
+class ArrivedCall(InProcessCall, eq=False, kw_only=True):
+    """A client's call, with the time and the node's revision at its arrival."""
+
+    context: Context
+    arrival_time: float
+    arrival_revision: int
+
+    def check_is_current(self, revision: int) -> None:
+        """Raise `RequestError` (KV_STALE) unless the call may replace this revision of a file."""
+        is_late = monotonic() - self.arrival_time >= FAILOVER_TIME
+        if (is_late and revision > self.arrival_revision) or self.context.cancelled():
+            raise RequestError(kv.KV_STALE, "the client may have repeated this call elsewhere")
