@@ -29,7 +29,7 @@ from kvstore.client.results import DeleteResult, PutResult
 from kvstore.errors import KvError
 from tests.faults.clients import Worker
 from tests.faults.network import CLIENT_HOST, PORT, RemoteCluster, RemoteKvd, address, thread_on
-from tests.kvstore.cluster import ENVIRONMENT, Kvd, despite_slow_disks, kvctl, run, started, within
+from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, run_until_exit_code, started, within
 from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd
 
 TIMEOUT = 60.0
@@ -339,8 +339,9 @@ class Scenario:
                     server = f"exec {line[:-2]} 2>&1"
                     stack.enter_context(started(*new_host, server, env=environment, stdout=log))
                 else:
+                    is_repeated = line == "kvctl health" and not fails
                     command = partial(run, *shell, line, cwd=directory, env=environment)
-                    process = despite_slow_disks(command)
+                    process = run_until_exit_code(0, command) if is_repeated else command()
                     output += process.stdout + process.stderr
                     if process.returncode:
                         return output, None

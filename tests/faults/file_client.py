@@ -27,6 +27,9 @@ ROOT = nfs3.nfs_fh3(Handles(cast("Any", None)).mount_handle(b""))
 
 MISSING = (nfs3.nfsstat3.NFS3ERR_NOENT, nfs3.nfsstat3.NFS3ERR_STALE)
 
+TEMPORARY = (nfs3.nfsstat3.NFS3ERR_JUKEBOX, nfs3.nfsstat3.NFS3ERR_NOSPC)
+"""JUKEBOX means "try again later". A leader has no space only until a healthier one takes over."""
+
 
 def attributes(size: int | None = None) -> nfs3.sattr3:
     """Return new attributes that change nothing, or only the size."""
@@ -132,7 +135,7 @@ class FileClient(Recorder):
         while (start := time.monotonic()) < end:
             try:
                 reply = getattr(self._connection(), f"NFSPROC3_{name}")(argument)
-                if reply.status is not nfs3.nfsstat3.NFS3ERR_JUKEBOX:  # JUKEBOX: try again later
+                if reply.status not in TEMPORARY:
                     return reply
             except RpcError:
                 pass

@@ -22,7 +22,7 @@ from kvstore._generated import kv
 from kvstore.cli.exit_codes import ExitCode
 from rpcgen_py.runtime.transport.client import connect
 from tests.faults.network import CLIENT_HOST, RemoteCluster, thread_on
-from tests.kvstore.cluster import CompletedProcess, despite_slow_disks, kvctl, within
+from tests.kvstore.cluster import CompletedProcess, kvctl, run_until_exit_code, within
 from tests.kvstore.service.calls import Calls, arguments
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
@@ -272,5 +272,6 @@ def test_status_commands_work_without_reaching_leader(remote: RemoteCluster) -> 
         ("health", ExitCode.UNAVAILABLE),
         ("get k", ExitCode.SUCCESS),
     ):
-        result = despite_slow_disks(partial(run_in_time, words))
+        command = partial(run_in_time, words)
+        result = run_until_exit_code(code, command) if words == "health" else command()
         assert (result.returncode, bool(result.stdout)) == (code, True), result
