@@ -1,10 +1,10 @@
 """Protection of files from calls that a node executes after their client has moved on.
 
 A call may wait at a node for seconds, for example during an election. Meanwhile its client may fail
-over, repeat the call on another node, and write new data. The old call must not empty or overwrite
-that data. So a node rejects a change to a file's content if the client has disconnected. It cannot
-always notice that, so it also rejects a change that has waited long, if the file has changed since
-the call arrived. A client that is still there sends the call again.
+over, repeat the call on another node, and write new data. The old call must not destroy that data.
+So a node rejects a change if the client has disconnected. It cannot always notice that, so it also
+rejects a change that has waited long, if what it replaces is newer than the call. A client that is
+still there sends the call again.
 """
 
 from __future__ import annotations
@@ -20,7 +20,12 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.context import Context
 
 FAILOVER_TIME: Final = 1.0
-"""Minimum seconds that a client waits for a reply before it silently moves to another node."""
+"""Seconds that a client is assumed to wait for a reply before it silently moves to another node."""
+
+
+def outdated_error() -> RequestError:
+    """Return the error for a change that its client may have made on another node."""
+    return RequestError(kv.KV_STALE, "the client may have continued on another node")
 
 
 class ArrivedCall(InProcessCall, eq=False, kw_only=True):
@@ -31,7 +36,7 @@ class ArrivedCall(InProcessCall, eq=False, kw_only=True):
     arrival_revision: int
 
     def check_is_current(self, revision: int) -> None:
-        """Raise `RequestError` (KV_STALE) unless the call may replace this revision of a file."""
+        """Raise `outdated_error` unless the call may replace data of this revision (0: no data)."""
         is_late = monotonic() - self.arrival_time >= FAILOVER_TIME
         if (is_late and revision > self.arrival_revision) or self.context.cancelled():
-            raise RequestError(kv.KV_STALE, "the client may have repeated this call elsewhere")
+            raise outdated_error()

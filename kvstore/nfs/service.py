@@ -92,7 +92,7 @@ def _record_arrival(procedure: Procedure) -> Procedure:
 
     @wraps(procedure)
     async def run(self: NfsService, arg: Any, context: Context) -> Any:
-        return await procedure(self, arg, self.volume.record_arrival(context))
+        return await procedure(self, arg, self.volume.make_caller(context))
 
     return run
 

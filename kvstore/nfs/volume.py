@@ -72,7 +72,7 @@ class Volume:
         self._unlinked: BoundedDict[bytes, CachedFile] = BoundedDict(64)
         """Files that were removed while open, by their new path."""
 
-    def record_arrival(self, context: Context) -> ArrivedCall:
+    def make_caller(self, context: Context) -> ArrivedCall:
         """Return the caller for a change that has just arrived."""
         return ArrivedCall(
             context.peer,

@@ -21,7 +21,8 @@ mixture of both.
 
 A *draft* is a client's own version of a file, in the memory of this node. Data that the client has
 not committed exists only there. If it is lost, `verifier` changes, and the client sends the data
-again.
+again. When a client saves a file through another node, it deletes its mark. So a draft that has
+lost its mark is outdated.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import prefix_end
 from kvstore.nfs import attributes, names
 from kvstore.nfs.attributes import Attributes
+from kvstore.nfs.late_calls import outdated_error
 from kvstore.nfs.store import InProcessCall, compare, delete, put
 from kvstore.service.policy import Operation
 from kvstore.service.procedures import single_key_range
@@ -109,7 +111,8 @@ class _Draft:
     `mark` is the revision of its mark, and `stored_revision` that of the stored file. Either is 0
     if there is none. `revision` is the mod revision that the client sees. `is_dirty` is True if
     some data is not committed. `gaps` are the start and end offsets of parts that were not written.
-    `accepts_gaps` is True after the client was asked to send the missing parts.
+    `accepts_gaps` is True after the client was asked to send the missing parts. `was_emptied` is
+    True if the draft began with a mark, which may be finished by now.
     """
 
     attributes: Attributes
@@ -121,7 +124,7 @@ class _Draft:
     def clear(self) -> None:
         self.data: bytearray | None = None
         self.mark = self.revision = self.stored_revision = 0
-        self.is_dirty = self.accepts_gaps = False
+        self.is_dirty = self.accepts_gaps = self.was_emptied = False
         self.gaps: list[tuple[int, int]] = []
         self.last_used = monotonic()
 
@@ -192,8 +195,8 @@ class WriteBackCache:
             if not draft.mark:
                 key = _mark_key(caller, path)
                 value = _Mark(self._store.engine.node_id, revision, path).pack()
-                is_unchanged = compare(single_key_range(path), revision)
-                mark = await self._store.change(caller, put(key, value), compares=[is_unchanged])
+                revision_check = compare(single_key_range(path), revision)
+                mark = await self._store.change(caller, put(key, value), compares=[revision_check])
                 if not mark:
                     if not revision:
                         return
@@ -205,7 +208,7 @@ class WriteBackCache:
                 draft.mark = draft.revision = mark
                 draft.stored_revision = revision
                 draft.attributes = file.attributes if file else _new_file_attributes(path, mark)
-            draft.data, draft.is_dirty = bytearray(), False
+            draft.data, draft.is_dirty, draft.was_emptied = bytearray(), False, True
 
     async def write(
         self,
@@ -239,8 +242,9 @@ class WriteBackCache:
                         stored_revision,
                         mark,
                         draft.attributes,
-                        replaces,
+                        draft.was_emptied,
                     ) = await self._read_stored(caller, path, seen_revision)
+                    replaces = draft.was_emptied
                 elif stable:
                     data = data.copy()  # keep the draft, as the change may fail
                 caller.check_is_current(max(stored_revision, mark))
@@ -259,7 +263,7 @@ class WriteBackCache:
                 file = await self._save(
                     caller,
                     path,
-                    draft.attributes,
+                    draft,
                     bytes(data),
                     stored_revision,
                     mark,
@@ -287,7 +291,7 @@ class WriteBackCache:
             file = await self._save(
                 caller,
                 path,
-                draft.attributes,
+                draft,
                 bytes(draft.data),
                 draft.stored_revision,
                 draft.mark,
@@ -451,7 +455,7 @@ class WriteBackCache:
         self,
         caller: ArrivedCall,
         path: bytes,
-        file_attributes: Attributes,
+        draft: _Draft,
         data: bytes,
         stored_revision: int,
         mark: int,
@@ -461,12 +465,13 @@ class WriteBackCache:
         """Put the data, and delete the mark.
 
         `stored_revision` is the revision of the file that the client has changed, or 0 for a new
-        file, and `file_attributes` are its attributes. If the stored file has changed since,
-        replace it if `replaces` is True, otherwise return None.
+        file. If the stored file has changed since, replace it if `replaces` is True, otherwise
+        return None. Raises `outdated_error` if the draft has lost its mark.
         """
-        mark_deletion = (
-            (delete(single_key_range(_mark_key(caller, path))),) if mark or replaces else ()
-        )
+        file_attributes, mark_key = draft.attributes, _mark_key(caller, path)
+        mark_deletion = (delete(single_key_range(mark_key)),) if mark or replaces else ()
+        mark_exists = compare(single_key_range(mark_key), 0, relation=kv.KV_GREATER)
+        mark_checks = (mark_exists,) if draft.was_emptied else ()
         is_new, needs_record = not stored_revision, not stored_revision
         while True:
             operations: list[kv.kv_operation] = [put(path, data, keeps_lease=stored_revision > 0)]
@@ -474,7 +479,7 @@ class WriteBackCache:
                 operations.append(attributes.put_record(path, file_attributes))
             revision_check = compare(single_key_range(path), stored_revision)
             revision = await self._store.change(
-                caller, *operations, *mark_deletion, compares=[revision_check]
+                caller, *operations, *mark_deletion, compares=[revision_check, *mark_checks]
             )
             if revision:
                 return CachedFile(
@@ -485,11 +490,14 @@ class WriteBackCache:
                 )
             if not replaces:
                 return None
-            item, record, location = await self._store.get_all(
+            stored_mark, item, record, location = await self._store.get_all(
+                mark_key,
                 path,
                 attributes.record_key(path),
                 attributes.moved_file_key(file_attributes.identity),
             )
+            if draft.was_emptied and stored_mark is None:
+                raise outdated_error()
             if item is not None:  # another client has changed it
                 caller.check_is_current(item.mod_revision)
                 stored_attributes = attributes.read(path, item.create_revision, record)
@@ -523,6 +531,11 @@ class WriteBackCache:
                 except NfsError:  # the file is gone
                     draft.clear()
                     raise
+                except RequestError as error:
+                    if error.code == kv.KV_STALE:  # the draft may be outdated, too
+                        self._ask_to_resend(draft)
+                        draft.clear()
+                    raise
                 finally:
                     draft.last_used = monotonic()
                     self._bytes += len(draft.data or b"") - size
@@ -542,6 +555,10 @@ class WriteBackCache:
         """Drop a draft. If it has uncommitted data, the client will send the data again."""
         draft = self._drafts.pop(key)
         self._bytes -= len(draft.data or b"")
+        self._ask_to_resend(draft)
+
+    def _ask_to_resend(self, draft: _Draft) -> None:
+        """Make the client send the uncommitted data of a draft again, if there is any."""
         if draft.is_dirty:
             self.verifier = os.urandom(8)
 

@@ -10,6 +10,8 @@ from typing import Any, Final
 from kvstore._generated import nfs3
 from tests.kvstore.nfs.interrupting_relay import LAST_FRAGMENT, NFS
 
+HOST: Final = "127.0.0.1"
+
 HEADER: Final = struct.Struct(">10I")
 """The header of a call without credentials (RFC 5531)."""
 
@@ -22,17 +24,18 @@ class Call:
 
     _last_xid = 1 << 20
 
-    def __init__(self, name: str, arg: Any) -> None:
+    def __init__(self, name: str, arg: Any, xid: int = 0) -> None:
         Call._last_xid += 1
+        self.xid = xid or Call._last_xid
         self.procedure = getattr(nfs3.NFS_V3, f"NFSPROC3_{name}")
         # An RPC version 2 call to an NFSv3 procedure, without credentials.
-        header = HEADER.pack(self._last_xid, 0, 2, NFS, 3, self.procedure.number, 0, 0, 0, 0)
+        header = HEADER.pack(self.xid, 0, 2, NFS, 3, self.procedure.number, 0, 0, 0, 0)
         record = header + self.procedure.pack_args(arg, limit=1 << 20)
         self._record = struct.pack(">I", len(record) | LAST_FRAGMENT) + record
 
     def send(self, port: int) -> socket.socket:
         """Send the call over a new connection, and return that."""
-        connection = socket.create_connection(("localhost", port))
+        connection = socket.create_connection((HOST, port))
         connection.sendall(self._record)
         return connection
 
