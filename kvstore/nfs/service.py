@@ -45,7 +45,7 @@ _STATUS_FOR_CODE: Final = {
     kv.KV_FAILED: Status.NFS3ERR_IO,
     kv.KV_STALE: Status.NFS3ERR_JUKEBOX,  # only the client knows if it still wants the change
 }
-"""The NFS status for each error code. For other codes, the node retries first, then the client."""
+"""The NFS status for each error code that the node does not retry."""
 
 _RETRY_TIMEOUT: Final = 4.0
 """Seconds for which the node retries a rejected call itself. A client would wait 5 s to retry."""

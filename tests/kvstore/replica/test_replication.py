@@ -294,7 +294,8 @@ def test_consecutive_changes_are_sent_in_batches() -> None:
     appends = sum(message.type == raft.MESSAGE_APPEND for message in group.sent)
     group.run(50 * MS)
     assert len(delays) > 50
-    assert max(delays) <= 14 * MS  # the deferral, and a millisecond for each message and write
+    # The leader defers a change for up to 10 ms. Each message and each write adds about 1 ms.
+    assert max(delays) <= 14 * MS
     assert 200 < appends < 500
 
 
