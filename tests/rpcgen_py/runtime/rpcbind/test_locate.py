@@ -382,10 +382,10 @@ over_tcp_and_udp = pytest.mark.parametrize("transport", ["tcp", "udp"])
 
 
 @contextmanager
-def registered_server(transport: str) -> Iterator[str]:
-    """Run a server on a new port, and yield its address from rpcbind."""
+def registered_server(transport: str, port: int = 0) -> Iterator[str]:
+    """Run a server on this port (0: any), and yield its address from rpcbind."""
     with (
-        serving(f"{transport}://localhost:0") as (server, _, _),
+        serving(f"{transport}://localhost:{port}") as (server, _, _),
         Registration(services_of([TEST_V1], server.addresses)),
     ):
         yield find("localhost", TEST_V1, transport)
@@ -393,11 +393,12 @@ def registered_server(transport: str) -> Iterator[str]:
 
 @over_tcp_and_udp
 def test_client_finds_moved_server(inside_host: Host, connect: Connecting, transport: str) -> None:
+    first_port, second_port = free_ports(2)  # the kernel might choose the same port twice
     with ExitStack() as stack:
-        with registered_server(transport) as first:
+        with registered_server(transport, first_port) as first:
             client = stack.enter_context(connect(first))
             assert invoke(client, ECHO, b"x") == b"x"
-        with registered_server(transport) as second:
+        with registered_server(transport, second_port) as second:
             assert first != second
             assert pickle.loads(pickle.dumps(second)) == second  # noqa: S301 (our own data)
             for _ in range(2):
