@@ -210,7 +210,8 @@ class EtcdClient:
                         raise _no_answer(reasons, may_have_executed=True) from None
                 else:
                     return method.reply.FromString(reply)
-            if loop.time() + RETRY_PAUSE >= deadline:
+            # Leave time for the attempt, too. If the deadline cuts it off, its result is unknown.
+            if loop.time() + 2 * RETRY_PAUSE >= deadline:
                 silent = [m.endpoint for m in self._members if not (endpoint or m in members)]
                 reasons |= dict.fromkeys(silent, "it does not answer")
                 raise _no_answer(reasons, may_have_executed=False)
