@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.service.policy import Operation
 from tests.certificates import authority
-from tests.kvstore.cluster import ENVIRONMENT, run, started, tls_flags, within
+from tests.kvstore.cluster import ENVIRONMENT, Server, run, started, tls_flags, within
 from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode, post
 from tests.kvstore.etcd_api.test_accounts import policy
 
@@ -100,3 +100,6 @@ def test_watch_misses_nothing_while_nodes_fail(cluster: ApiCluster) -> None:
             assert [watch.stdout.readline() for _ in range(3)] == ["PUT\n", "w\n", f"{number}\n"]
             node.kill()
             node.start()
+            # etcdctl does not repeat a put, so wait until each node can reach a leader.
+            for member in cluster.nodes.values():
+                Server(member.server).ctl("get", "w")
