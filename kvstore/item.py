@@ -35,3 +35,8 @@ class Item(Struct, frozen=True, gc=False):
         import json
 
         return json.loads(self.value)
+
+
+def to_int64(number: int) -> int:
+    """Return a lease's id as comparisons and etcd see it: as a signed number of 64 bits."""
+    return number - (1 << 64) if number >> 63 == 1 else number

@@ -46,7 +46,7 @@ class RangePage(NamedTuple):
 
 
 class TxnRange(NamedTuple):
-    """The result of a read in a transaction. For a count-only read, `total` is the count."""
+    """The result of a read in a transaction. `total` is the number of keys in its range."""
 
     items: tuple[Item, ...]
     more: bool

@@ -303,8 +303,8 @@ class EtcdEngine:
             case commands.command_change_COMMAND_DELETE(deletion=deletion):
                 request = keys.delete(deletion)
                 deleted = await self.call(methods.DELETE_RANGE, request, deadline)
-                revision = deleted.header.revision if deleted.deleted else 0
-                return command_results.DeleteDone(revision, keys.delete_result(deleted))
+                revisions = _revisions(deleted.header, is_changed=deleted.deleted > 0)
+                return command_results.DeleteDone(*revisions, keys.delete_result(deleted))
             case commands.command_change_COMMAND_TXN(txn=txn):
                 reply = await self.call(methods.TXN, keys.txn(txn), deadline)
                 is_changed = any(
@@ -316,8 +316,8 @@ class EtcdEngine:
                     results = keys.results(branch, reply.responses)
                 except ResultTooLargeError as error:
                     raise error if is_changed else NodeError(error.code, error.message) from None
-                revision = reply.header.revision if is_changed else 0
-                return command_results.TxnDone(revision, reply.succeeded, results)
+                revisions = _revisions(reply.header, is_changed=is_changed)
+                return command_results.TxnDone(*revisions, reply.succeeded, results)
             case commands.command_change_COMMAND_COMPACT(revision=revision):
                 return await self._compact(revision, deadline)
         return await self._change_lease(change, deadline)
@@ -525,6 +525,11 @@ class EtcdEngine:
     async def open_session(self, _: ReadCall) -> kv.kv_session_open_ok:
         """Reject the call: with data in etcd, a change can be made twice if it is sent twice."""
         raise RequestError(kv.KV_UNSUPPORTED, "there are no sessions with data in etcd")
+
+
+def _revisions(header: pb.ResponseHeader, *, is_changed: bool) -> tuple[int, int]:
+    """Return the revision that a change has made, or 0, and the one that it has seen."""
+    return (header.revision, header.revision - 1) if is_changed else (0, header.revision)
 
 
 def _only_item(keys: KeySpace, reply: pb.RangeResponse) -> kv.kv_item | None:

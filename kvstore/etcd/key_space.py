@@ -10,12 +10,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote_from_bytes
 
+from msgspec.structs import replace
+
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
 from kvstore.mvcc.command_results import items_in
 from kvstore.mvcc.keyspace import bounds, prefix_end
-from kvstore.mvcc.ranges import DEFAULT_LIMIT, FIRST_PAGE, check_range
+from kvstore.mvcc.ranges import (
+    DEFAULT_LIMIT,
+    FIRST_PAGE,
+    RANGE_TOO_LARGE,
+    check_range,
+    has_filters,
+    with_txn_limit,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -119,7 +128,7 @@ class KeySpace:
             keys_only=op.want != kv.KV_WANT_ITEMS,
         )
         if op.want == kv.KV_WANT_COUNT:
-            request.count_only = not _has_filters(op)  # etcd's own count ignores them
+            request.count_only = not has_filters(op)  # etcd's own count ignores them
             return request
         request.limit = min(op.limit or DEFAULT_LIMIT, kv.KV_ITEMS_MAX)
         if op.sort == kv.KV_SORT_KEY and op.want == kv.KV_WANT_ITEMS:
@@ -144,7 +153,7 @@ class KeySpace:
         if compare.target == kv.KV_TARGET_VALUE:
             return pb.Compare(**span, result=relation, target=pb.Compare.VALUE, value=compare.value)
         target, name = _TARGETS[compare.target]
-        operand: dict[str, Any] = {name: to_signed(compare.number)}
+        operand: dict[str, Any] = {name: compare.number}
         return pb.Compare(**span, **operand, result=relation, target=target)
 
     def _operation(self, operation: kv.kv_operation) -> pb.RequestOp:
@@ -154,7 +163,7 @@ class KeySpace:
             case kv.kv_operation_KV_OPERATION_DELETE(deletion=deletion):
                 return pb.RequestOp(request_delete_range=self.delete(deletion))
             case kv.kv_operation_KV_OPERATION_RANGE(range=op):
-                return pb.RequestOp(request_range=self.range(op))
+                return pb.RequestOp(request_range=self.range(with_txn_limit(op)))
         raise TypeError(f"unknown kind of operation {operation.kind}")
 
     # ------------------------------------------------------------------ replies
@@ -187,7 +196,7 @@ class KeySpace:
         """Return the result of a range, with only as many items as fit into a reply."""
         revision = op.page.revision or op.revision or reply.header.revision
         if op.want == kv.KV_WANT_COUNT:
-            count = len(reply.kvs) if _has_filters(op) else reply.count
+            count = len(reply.kvs) if has_filters(op) else reply.count
             return kv.kv_range_ok(revision, (), more=False, next=FIRST_PAGE, count=count)
         items = tuple(_that_fit(map(self.item, reply.kvs)))
         more = reply.more or len(items) < len(reply.kvs)
@@ -209,16 +218,16 @@ class KeySpace:
 
     def _result(self, operation: kv.kv_operation, reply: pb.ResponseOp) -> kv.kv_operation_result:
         if isinstance(operation, kv.kv_operation_KV_OPERATION_RANGE):
-            page = self.page(operation.range, reply.response_range)
+            op, page = operation.range, self.page(operation.range, reply.response_range)
+            if page.more and not op.limit:
+                raise ResultTooLargeError(kv.KV_TOO_LARGE, RANGE_TOO_LARGE)
+            if op.want != kv.KV_WANT_COUNT:
+                page = replace(page, count=reply.response_range.count)
             return kv.kv_operation_result_KV_OPERATION_RANGE(page)
         if isinstance(operation, kv.kv_operation_KV_OPERATION_PUT):
             return kv.kv_operation_result_KV_OPERATION_PUT(self.previous(reply.response_put))
         deleted = self.delete_result(reply.response_delete_range)
         return kv.kv_operation_result_KV_OPERATION_DELETE(deleted)
-
-
-def _has_filters(op: kv.kv_range_op) -> bool:
-    return any(getattr(op, name) for name in _FILTERS)
 
 
 def _that_fit(items: Iterable[kv.kv_item]) -> Iterable[kv.kv_item]:

@@ -15,8 +15,13 @@ if TYPE_CHECKING:
     from kvstore.mvcc.keyspace import Bounds, ChangeHistory
 
 WATCH_FLAGS: Final = (
-    kv.KV_PREVIOUS | kv.KV_WATCH_NO_WAIT | kv.KV_WATCH_NO_PUTS | kv.KV_WATCH_NO_DELETES
+    kv.KV_PREVIOUS
+    | kv.KV_WATCH_NO_WAIT
+    | kv.KV_WATCH_NO_PUTS
+    | kv.KV_WATCH_NO_DELETES
+    | kv.KV_WATCH_WITHOUT_LEADER
 )
+"""All flags that a watch can have."""
 
 MAX_COMPARISONS: Final = 20_000
 """Maximum number of comparisons between changes and ranges for one reply."""

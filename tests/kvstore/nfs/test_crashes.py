@@ -233,8 +233,9 @@ class LeaderlessService:
             executed = kv.KV_EXECUTED_NO if len(attempts) == 2 else kv.KV_EXECUTED_UNKNOWN
             error = SimpleNamespace(message="no leader", executed=executed)
             return SimpleNamespace(result=SimpleNamespace(code=kv.KV_NO_QUORUM, error=error))
-        commit = kv.kv_txn_ok(kv.kv_commit(revision=5, durable_nodes=1), succeeded=True, results=())
-        return SimpleNamespace(result=SimpleNamespace(code=kv.KV_OK, ok=commit))
+        commit = kv.kv_commit(revision=5, durable_nodes=1)
+        ok = kv.kv_txn_ok(commit, seen_revision=4, succeeded=True, results=())
+        return SimpleNamespace(result=SimpleNamespace(code=kv.KV_OK, ok=ok))
 
 
 def test_retried_change_keeps_its_sequence_number() -> None:

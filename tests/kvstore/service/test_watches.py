@@ -138,6 +138,22 @@ async def test_leaderless_node_ends_watches() -> None:
         ).result.code == kv.KV_NO_QUORUM
 
 
+async def test_watch_can_wait_without_leader() -> None:
+    node = FakeNode()
+    service = KvService(node)
+    async with client_of(service) as client:
+        patient, impatient = (
+            asyncio.ensure_future(client.KV_WATCH(watch(revision=10, wait_ms=50_000, flags=flags)))
+            for flags in (kv.KV_WATCH_WITHOUT_LEADER, 0)
+        )
+        await eventually(lambda: service.watches.count == 2)
+        node.is_leaderless = True
+        assert (await impatient).result.code == kv.KV_NO_QUORUM
+        assert service.watches.count == 1
+        node.stall_reason = "the disk hangs"
+        assert (await patient).result.code == kv.KV_UNAVAILABLE
+
+
 async def test_stalled_node_ends_watches() -> None:
     node = FakeNode()
     service = KvService(node)
