@@ -87,7 +87,7 @@ class CorruptionMonitor:
             self._results[node] = result
 
     def _is_due(self, now: int, state_machine: StateMachine) -> bool:
-        if not self._interval_ns or not state_machine.revision:
+        if not self._interval_ns:
             return False
         was_compacted = state_machine.compacted_revision != self._last_compacted_revision
         interval = self._interval_ns // _COMPACTED_DIVISOR if was_compacted else self._interval_ns
