@@ -28,8 +28,8 @@ MAX_CONCURRENT_READS: Final = 64
 MAX_CONCURRENT_CHANGES: Final = 64
 MAX_CONCURRENT_URGENT_CALLS: Final = 256
 
-MAX_CONCURRENT_PAGES: Final = 15
-"""Pages can have 4 MiB, and values 1 MiB. A node closes the connection if 128 MiB are unread."""
+MAX_CONCURRENT_PAGES: Final = 7
+"""Pages can have 4 MiB, and values 1.5 MiB. A node closes the connection if 128 MiB are unread."""
 
 CHECK_INTERVAL: Final = 1.0
 """Seconds between checks of whether it is a caller's turn, where Ctrl-C can prevent a wake-up."""
