@@ -13,9 +13,9 @@ import pytest
 import kvstore
 from kvstore._generated import kv
 from kvstore.etcd_api.translation import MAX_RESPONSE
-from tests.kvstore.cluster import run_in_threads
 from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode
 from tests.kvstore.etcd_api.test_watches import under
+from tests.kvstore.http_server.http2_client import connect_http2
 
 MANY = kv.KV_CHANGE_KEYS_MAX + 100
 """The number of keys under `many/`."""
@@ -107,21 +107,20 @@ def test_each_operation_reports_the_revision_after_it(node: ApiNode) -> None:
     assert "future revision" in error(node, "kv/txn", success=[put(b"r"), own_change])
 
 
-def test_unchanged_store_reports_the_revision_that_was_seen(node: ApiNode) -> None:
+async def test_unchanged_store_reports_the_revision_that_was_seen(node: ApiNode) -> None:
     """Take and free a lock. A watch from the revision of a refusal must see the release."""
-    is_free = {"key": b"lock", "target": "CREATE"}
-    is_taken_at: dict[int, bool] = {}
-
-    def compete() -> None:
-        for _ in range(10):
-            response = node.call("kv/txn", compare=[is_free], success=[put(b"lock")])
-            is_taken_at[response["header"]["revision"]] = True
-            for _ in range(2):
-                is_taken_at[node.call("kv/deleterange", key=b"lock")["header"]["revision"]] = False
-
-    run_in_threads(*[compete] * 6)
-    for revision, is_taken in is_taken_at.items():
-        assert ("kvs" in node.call("kv/range", key=b"lock", revision=revision)) == is_taken
+    take = encode({"compare": [{"key": b"lock", "target": "CREATE"}], "success": [put(b"lock")]})
+    calls = [("txn", take)] * 2 + [("deleterange", encode({"key": b"lock"}))] * 2
+    async with connect_http2(node.http_port) as client:
+        # The node applies calls that arrive together before it answers the first of them.
+        streams = {
+            client.request(f"/v3/kv/{path}", body.encode()): path for path, body in calls * 10
+        }
+        for stream_id, path in streams.items():
+            _, body, _ = await client.response(stream_id)
+            revision = json.loads(body)["header"]["revision"]
+            is_taken = "kvs" in node.call("kv/range", key=b"lock", revision=revision)
+            assert is_taken == (path == "txn")
 
 
 def nested(**fields: Any) -> dict[str, Any]:
@@ -172,15 +171,13 @@ def test_only_a_page_ends_early(node: ApiNode) -> None:
 
 @pytest.mark.slow
 def test_follower_has_the_changes_that_it_acknowledged(cluster: ApiCluster) -> None:
+    def call(client: HTTPConnection, path: str, **fields: Any) -> Any:
+        client.request("POST", f"/v3/{path}", encode(fields))
+        return json.load(client.getresponse())
+
     for number in cluster.followers():
-        port = int(cluster.endpoints[number - 1].split(":")[1])
-        with closing(HTTPConnection("localhost", port, timeout=60)) as client:
-
-            def call(path: str, **fields: Any) -> Any:
-                client.request("POST", f"/v3/{path}", encode(fields))
-                return json.load(client.getresponse())
-
+        with closing(HTTPConnection(cluster.endpoints[number - 1], timeout=60)) as client:
             for _ in range(100):
-                header = call("kv/put", key=b"k").get("header")  # None if the leader has changed
-                (item,) = call("kv/range", key=b"k", serializable=True)["kvs"]
-                assert header is None or item["mod_revision"] == header["revision"]
+                if header := call(client, "kv/put", key=b"k").get("header"):  # or no leader
+                    (item,) = call(client, "kv/range", key=b"k", serializable=True)["kvs"]
+                    assert item["mod_revision"] == header["revision"]
