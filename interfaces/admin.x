@@ -19,6 +19,9 @@ const ADMIN_HASH_SIZE = 32;
 /* Longest piece of a snapshot in one reply, in bytes. */
 const ADMIN_CHUNK_MAX = 1048576;
 
+/* Longest policy, in bytes. */
+const ADMIN_POLICY_MAX = 1048576;
+
 /* ------------------------------------------------------------------------------- proof */
 
 struct admin_challenge {
@@ -176,7 +179,7 @@ struct admin_policy_ok {
        */
     unsigned hyper revision;
     /* TOML. */
-    string text<KV_VALUE_MAX>;
+    string text<ADMIN_POLICY_MAX>;
     /* After ADMIN_POLICY_SET: the members that do not follow the policy yet. */
     kv_node behind<KV_NODES_MAX>;
 };
@@ -198,7 +201,7 @@ struct admin_policy_set_args {
     /* The revision of the policy that the new one replaces; 0: there is none. If another one is in
        force, the call fails with KV_INVALID. */
     unsigned hyper replaces;
-    string text<KV_VALUE_MAX>;
+    string text<ADMIN_POLICY_MAX>;
 };
 
 /* ------------------------------------------------------------------------------- caller */

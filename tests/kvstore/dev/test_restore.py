@@ -75,7 +75,7 @@ def test_restored_directories_have_new_identity(snapshot_file: Path, tmp_path: P
     line = ["snapshot", "restore", str(snapshot_file), f"--dir={tmp_path}", f"--members={members}"]
     result = kvctl(*line, "--bump-revision=7")
     assert (result.stderr, result.returncode) == (b"", 0)
-    assert b"50 keys at revision 57" in result.stdout
+    assert b"50 keys at revision 58" in result.stdout
     vfs = OsVfs()
     clusters, directory_ids = set(), []
     for number in (1, 2):
@@ -164,7 +164,7 @@ def test_policy_is_restored_or_replaced(tmp_path: Path) -> None:
 
 def test_status_of_snapshot_file(snapshot_file: Path) -> None:
     result = kvctl("snapshot", "status", str(snapshot_file))
-    assert b"revision: 50\n" in result.stdout
+    assert b"revision: 51\n" in result.stdout
     assert b"keys: 50\n" in result.stdout
 
 

@@ -115,6 +115,15 @@ def test_change_with_too_large_result_is_reported(etcd: EtcdCluster, node: EtcdK
             assert not list(store.range(prefix=prefix))
 
 
+def test_value_above_the_request_limit_of_etcd_is_rejected(node: EtcdKvd) -> None:
+    with kvstore.connect(node.server) as store:
+        with pytest.raises(errors.SizeLimitError, match="higher --max-request-bytes") as excinfo:
+            store.put("largest", bytes(kv.KV_VALUE_MAX))
+        assert not excinfo.value.may_have_executed
+        store.put("largest", bytes(kv.KV_VALUE_MAX - 1000))
+        store.delete("largest")
+
+
 def test_transaction_result_is_limited(node: EtcdKvd) -> None:
     with kvstore.connect(node.server) as store:
         store.put("huge", bytes(1_000_000))

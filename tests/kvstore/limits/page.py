@@ -24,8 +24,8 @@ _FACTORS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20}
 def numbers_in(text: str) -> tuple[int, ...]:
     """Return the numbers in a text. Sizes are in bytes."""
     return tuple(
-        int(digits.replace(",", "")) * _FACTORS[unit]
-        for digits, unit in re.findall(r"(\d+(?:,\d{3})*)( [KM]iB)?", text)
+        int(float(digits.replace(",", "")) * _FACTORS[unit])
+        for digits, unit in re.findall(r"(\d+(?:,\d{3})*(?:\.\d+)?)( [KM]iB)?", text)
     )
 
 

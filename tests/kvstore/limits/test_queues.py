@@ -97,7 +97,7 @@ def test_expired_changes_leave_the_queue() -> None:
     (change,) = leader.replica.proposals.pending
     assert leader.replica.proposals.pending_bytes == len(change.data)
     group.release_disks()
-    assert group.wait_for(patient).result.revision == 2
+    assert group.wait_for(patient).result.revision == 3
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from kvstore._generated import nfs3, nlm4
+from kvstore._generated import kv, nfs3, nlm4
 from kvstore.errors import InvalidRequestError
 from kvstore.lock_keys import lock_key
 from kvstore.nfs import names
@@ -154,11 +154,11 @@ def test_partial_reads_and_writes(store: kvstore.Store, volume: MountedVolume) -
     volume.write("file", b"x", offset=6)
     assert volume.read("file") == b"012\0\0\0x"
     assert volume.stat("file").size == 7
-    largest = bytes(1 << 20)
+    largest = bytes(kv.KV_VALUE_MAX)
     volume.save("file", largest)
     assert volume.read("file") == largest
     with pytest.raises(StatusError, match="FBIG"):
-        volume.write("file", b"x", offset=1 << 20)
+        volume.write("file", b"x", offset=kv.KV_VALUE_MAX)
 
 
 def test_file_may_have_gaps(store: kvstore.Store, volume: MountedVolume) -> None:
@@ -486,7 +486,7 @@ def test_volume_statistics(volume: MountedVolume) -> None:
         getattr(volume.nfs, f"NFSPROC3_{name}")(volume.root).resok
         for name in ("FSINFO", "FSSTAT", "PATHCONF")
     )
-    assert info.maxfilesize == info.wtmax == 1 << 20
+    assert info.maxfilesize == info.wtmax == kv.KV_VALUE_MAX
     assert space.tbytes >= space.fbytes >= space.abytes > 0
     assert (names.name_max, names.case_preserving) == (255, True)
 

@@ -130,7 +130,7 @@ $ echo 1 > "sp ace é"; cat "sp ace é"; rm sp*
 $ n=$(printf 'n%.0s' $(seq 255)); echo 1 > $n; cat $n; rm $n; (echo 1 > n$n) 2>&1 | tail -c 19
 1
 File name too long
-$ head -c 1048576 /dev/urandom > /big; cp /big big; cmp /big big; cat /big /big > huge; rm huge big
+$ head -c 1572864 /dev/urandom > /big; cp /big big; cmp /big big; cat /big /big > huge; rm huge big
 cat: write error: File too large
 $ flock lock echo locked; sync; df . | tail -n 1 | wc -w
 locked

@@ -113,7 +113,7 @@ async def test_running_node_replaces_deleted_files(
         revision, term = node.state_machine.revision, node.term
     assert read_identity(OsVfs(), directory) == identity
     async with serving(directory, **SETTINGS) as node:
-        assert node.state_machine.revision == revision == KEY_COUNT + 2
+        assert node.state_machine.revision == revision == KEY_COUNT + 3
         assert node.term > term
         assert node.state_machine.keys == KEY_COUNT + 2
 

@@ -153,8 +153,8 @@ async def test_stop_finishes_pending_changes(tmp_path: Path) -> None:
 async def test_revision_that_no_node_has_is_rejected(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await change(node, b"key")
-        await node.wait_until_current(read_call(soon()), 1)
-        code, _ = await error_codes(node.wait_until_current(read_call(soon()), 2))
+        await node.wait_until_current(read_call(soon()), 2)
+        code, _ = await error_codes(node.wait_until_current(read_call(soon()), 3))
         assert code == kv.KV_FUTURE_REVISION
 
 

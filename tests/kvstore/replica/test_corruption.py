@@ -111,14 +111,9 @@ def test_interval_is_shorter_after_a_compaction() -> None:
     assert corruption_monitor.hashed_range == HashedRange(revision=9, compacted_revision=5)
 
 
-def test_no_round_for_single_empty_or_disabled_members() -> None:
+def test_no_round_for_single_or_disabled_members() -> None:
     assert started_monitor(members={1}).hashed_range == NO_CONTENT
     assert started_monitor(interval=0).hashed_range == NO_CONTENT
-    empty: Any = FakeStateMachine()
-    empty.revision = 0
-    corruption_monitor = CorruptionMonitor(SECOND)
-    corruption_monitor.tick(60 * SECOND, empty, MEMBERS)
-    assert corruption_monitor.hashed_range == NO_CONTENT
 
 
 class Clock:

@@ -366,7 +366,7 @@ def test_automatic_compaction_needs_few_log_entries() -> None:
         state_machine(member).compacted_revision for member in group.nodes.values()
     }
     assert len(compacted_revisions) == 1
-    assert 100 <= 500 - compacted_revisions.pop() <= 160
+    assert 100 <= 501 - compacted_revisions.pop() <= 160
     assert state_machine(leader).applied_index < 500 + 25
     group.run(5 * SECOND)
     for member in group.nodes.values():

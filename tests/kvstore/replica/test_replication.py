@@ -181,10 +181,10 @@ def test_policy_is_restored_from_a_snapshot() -> None:
     lagging.replica.watch_policy(lambda item: policies.append((item.mod_revision, item.value)))
     group.wait_until(lambda: lagging.replica.state_machine.applied_index >= point.index)
     assert lagging.disk.image.first_index() > point.index
-    assert policies == [(1, b"first")]
-    group.change(leader, replace_policy("second", replaces=1))
+    assert policies == [(2, b"first")]
+    group.change(leader, replace_policy("second", replaces=2))
     group.wait_until(lambda: len(policies) > 1)
-    assert policies[1:] == [(2, b"second")]
+    assert policies[1:] == [(3, b"second")]
 
 
 def test_reads_wait_while_a_snapshot_is_loaded() -> None:
@@ -455,7 +455,7 @@ def test_retry_of_in_flight_change_is_not_proposed_again() -> None:
     group.run(300 * MS)
     assert not any(responses)
     group.release_disks()
-    assert [group.wait_for(response).result for response in responses] == [PutDone(1, None)] * 6
+    assert [group.wait_for(response).result for response in responses] == [PutDone(2, None)] * 6
     assert count_client_changes(leader) == before + 1
     group.run(SECOND)
     for member in group.nodes.values():
@@ -471,7 +471,7 @@ def test_repeated_changes_in_a_batch_are_proposed_once() -> None:
     group.run(100 * MS)
     leader.disk.held = False
     results = [group.wait_for(response).result for response in responses]
-    assert results == [PutDone(n, None) for n in (1, 1, 2, 2, 3, 3)]
+    assert results == [PutDone(n, None) for n in (2, 2, 3, 3, 4, 4)]
     assert count_client_changes(leader) == before + 3
 
 

@@ -186,7 +186,7 @@ def test_ended_poll_returns_newest_position_and_is_freed() -> None:
         ends[-1]()
         ends.pop()()  # a second call does nothing
     store.run_scheduled()
-    assert store.responses == [kv.kv_watch_ok((), kv.kv_watch_position(3, offset=0))] * 3
+    assert store.responses == [kv.kv_watch_ok((), kv.kv_watch_position(4, offset=0))] * 3
     assert not any(type(poll) is Poll and poll.callback == store.responses.append
                    for poll in gc.get_objects())  # fmt: skip
     assert (store.polls.sleeping, store.state_machine.store.on_change) == ({}, None)

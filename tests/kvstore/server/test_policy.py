@@ -186,7 +186,7 @@ def test_policy_commands(node: Kvd, file: Path, tmp_path: Path) -> None:
     code, output, _ = policy("set", str(file))
     assert code == 0
     assert '-operations = ["read", "write", "lease", "status"]\n+operations = ["read", ' in output
-    assert output.endswith("OK (in force from revision 2)\n")
+    assert output.endswith("OK (in force from revision 3)\n")
     assert not may_put(node, "app/a")
     file.write_text("[[allow]]")
     code, output, error = policy("set", str(file))
@@ -246,7 +246,7 @@ def test_missing_policy_is_reported(tmp_path: Path) -> None:
         assert may_put(node, "any")
         node.set_policy(APP)
         assert b"no policy" not in node.ctl("health")
-        assert b"policy: revision 2\n" in node.ctl("status")
+        assert b"policy: revision 3\n" in node.ctl("status")
 
 
 def test_initial_policy_is_ignored_later(node: Kvd, file: Path) -> None:

@@ -104,7 +104,7 @@ def test_reply_size_is_limited(client: Calls) -> None:
     reply = read(client, range_op(prefix(b"big/"), limit=10))
     assert isinstance(reply.result, kv.kv_range_result_KV_OK)
     assert reply.result.ok.more
-    assert len(reply.result.ok.items) == 3  # with a fourth one, it would exceed KV_REPLY_MAX
+    assert len(reply.result.ok.items) == 2  # with a third one, it would exceed KV_REPLY_MAX
     everything = delete_op(prefix(b"big/"), kv.KV_PREVIOUS)
     delete_args = kv.kv_delete_args(header=ZERO_HEADER, wait=0, deletion=everything)
     check_error(client.KV_DELETE(delete_args), kv.KV_TOO_LARGE)
@@ -117,7 +117,7 @@ def test_reply_size_is_limited(client: Calls) -> None:
 @pytest.mark.parametrize("excess", [0, 4])
 def test_request_size_is_limited(client: Calls, excess: int) -> None:
     def txn_args(last_size: int) -> kv.kv_txn_args:
-        sizes = [kv.KV_VALUE_MAX] * 3 + [last_size]
+        sizes = [kv.KV_VALUE_MAX] * 2 + [last_size]
         puts = [put_op(b"most/%d" % number, bytes(size)) for number, size in enumerate(sizes)]
         txn = txn_op(*puts)
         return kv.kv_txn_args(header=ZERO_HEADER, wait=0, txn=txn)
