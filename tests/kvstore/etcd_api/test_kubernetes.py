@@ -15,7 +15,8 @@ from tests.kvstore.etcd_api.nodes import ApiCluster
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(
-        not all(PROGRAMS.values()), reason="needs Kubernetes (.ci/install_kubernetes)"
+        not all(PROGRAMS.values()),
+        reason="needs Kubernetes: run .ci/install_kubernetes build/kubernetes",
     ),
     pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl"),
 ]
