@@ -34,7 +34,9 @@ def node(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReques
     directory = tmp_path_factory.mktemp("kvd")
     with ExitStack() as stack:
         if request.param == "on etcd":
-            yield stack.enter_context(EtcdKvd(stack.enter_context(EtcdCluster(directory))))
+            # By default, etcd has no room for a key beside the largest value.
+            etcd = EtcdCluster(directory, f"--max-request-bytes={kv.KV_REQUEST_MAX}")
+            yield stack.enter_context(EtcdKvd(stack.enter_context(etcd)))
         else:
             workers = 2 if request.param == "with two workers" else 0
             yield stack.enter_context(Kvd(directory, f"--workers={workers}"))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from kvstore._generated import kv
@@ -55,7 +57,7 @@ def test_calls_of_all_connections_wait(node: LimitedNode, connect: Connect) -> N
 @pytest.mark.slow
 def test_large_calls_wait(node: LimitedNode, connect: Connect) -> None:
     (limit,) = documented("call_bytes")
-    count = limit // kv.KV_VALUE_MAX
+    count = math.ceil(limit / kv.KV_VALUE_MAX)
     busy, large, small = connect(node), connect(node), connect(node)
     with node.hanging_disk():
         busy.send("KV_PUT", count, put=LARGE_PUT)
@@ -70,7 +72,7 @@ def test_large_calls_wait(node: LimitedNode, connect: Connect) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("value_size", [1, kv.KV_VALUE_MAX - 1000], ids=["count", "bytes"])
+@pytest.mark.parametrize("value_size", [1, (1 << 20) - 1000], ids=["count", "bytes"])
 def test_changes_wait_for_room_in_the_log(value_size: int) -> None:
     max_count, max_bytes = documented("changes in the log")
     limit = min(max_count, max_bytes // value_size)

@@ -72,12 +72,12 @@ def test_automatic_compaction(tmp_path: Path) -> None:
         def compacted_revision() -> int:
             return int(status(node)["compacted_revision"])
 
-        assert within(60, lambda: compacted_revision() > 0)
+        assert within(60, lambda: compacted_revision() > 1)
         assert 20 <= int(status(node)["revision"]) - compacted_revision() <= 50
         assert kvctl("get", "k", "--rev=1", server=node.server).returncode != 0
         oldest_revision = int(status(node)["revision"]) - 19
-        # The first put, at revision 1, wrote "0".
-        assert node.ctl("get", "k", f"--rev={oldest_revision}") == b"%d\n" % (oldest_revision - 1)
+        # The first put, at revision 2, wrote "0".
+        assert node.ctl("get", "k", f"--rev={oldest_revision}") == b"%d\n" % (oldest_revision - 2)
         assert node.ctl("get", "k") == b"49\n"
         for kvd in cluster.nodes.values():
             # Fewer than 45 versions remain. Each has the key, and a value of up to two digits.
