@@ -23,7 +23,6 @@ from msgspec.structs import replace
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
-from kvstore.etcd_api.callers import ApiRequestContext
 from kvstore.etcd_api.translation import (
     MAX_RESPONSE,
     ApiError,
@@ -39,6 +38,8 @@ from kvstore.service.requests import reply_header
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+
+    from kvstore.etcd_api.callers import ApiRequestContext
 
 _POLL_MS: Final = 60_000
 """Milliseconds that a poll waits. A watch with `progress_notify` then gets an empty response."""
@@ -73,9 +74,7 @@ class _Watch:
     They raise `ApiError` if the client should resume at another node.
     """
 
-    def __init__(
-        self, request: pb.WatchCreateRequest, context: ApiRequestContext, *, needs_leader: bool
-    ) -> None:
+    def __init__(self, request: pb.WatchCreateRequest, context: ApiRequestContext) -> None:
         self.request = request
         self._context = context
         key, end = request.key or b"\0", request.range_end
@@ -89,7 +88,7 @@ class _Watch:
             raise _WatchCancelledError(str(error)) from None
         self._flags = sum({_FILTERS.get(number, 0) for number in request.filters})
         self._flags |= request.prev_kv * kv.KV_PREVIOUS
-        self._flags |= 0 if needs_leader else kv.KV_WATCH_WITHOUT_LEADER
+        self._flags |= 0 if context.needs_leader else kv.KV_WATCH_WITHOUT_LEADER
         state = context.service.node.state_machine
         self.created_revision = state.revision
         self._compacted_revision = state.compacted_revision
@@ -202,11 +201,10 @@ class _Progress:
 
 
 class WatchStream:
-    """The watches of one stream. `needs_leader` is true if the client has sent `hasleader`."""
+    """The watches of one stream."""
 
-    def __init__(self, context: ApiRequestContext, *, needs_leader: bool) -> None:
+    def __init__(self, context: ApiRequestContext) -> None:
         self._context = context
-        self._needs_leader = needs_leader
         self._responses: asyncio.Queue[_Response | Exception | None] = asyncio.Queue(_MAX_PENDING)
         self._watches: dict[int, tuple[_Watch, asyncio.Task[None]]] = {}
         self._free_ids = count()
@@ -216,8 +214,6 @@ class WatchStream:
         self, requests: AsyncGenerator[pb.WatchRequest, None]
     ) -> AsyncGenerator[pb.WatchResponse, None]:
         """Yield responses until the requests and all watches have ended. Raises `ApiError`."""
-        if self._needs_leader and self._context.service.node.leader is None:
-            raise error_for_code(kv.KV_NO_QUORUM)
         reader = self._start_task(partial(self._read_requests, requests))
         try:
             while (response := await self._responses.get()) is not None:
@@ -285,8 +281,7 @@ class WatchStream:
 
     async def _start_watch(self, request: pb.WatchCreateRequest) -> _Watch:
         await self._context.catch_up()
-        context = ApiRequestContext(self._context.service, self._context.identity)
-        watch = _Watch(request, context, needs_leader=self._needs_leader)
+        watch = _Watch(request, self._context.fork())
         await watch.start()
         if request.watch_id and request.watch_id in self._watches:
             raise _WatchCancelledError("mvcc: duplicate watch ID provided on the WatchStream")

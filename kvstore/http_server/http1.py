@@ -44,6 +44,7 @@ class Http1:
             target = head.target.decode("latin-1")
             method, headers = head.method.decode(), _request_headers(head)
             request = client.open_request(method, target, headers, self._read_body())
+            request.cancel_on_disconnect = self._cancel_on_disconnect
             try:
                 response = await client.handle(request)
                 if self._http.their_state is h11.ERROR:
@@ -104,6 +105,7 @@ class Http1:
     @contextmanager
     def _cancel_on_disconnect(self) -> Iterator[None]:
         """Cancel the current task if the client disconnects, and ignore anything it sends."""
+        self._client.is_stopping = True  # its next request may be among the ignored data
         task = asyncio.current_task()
 
         def cancel(monitor: asyncio.Task[None]) -> None:

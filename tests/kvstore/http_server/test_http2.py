@@ -7,7 +7,13 @@ from collections.abc import AsyncGenerator
 
 import pytest
 from h2.errors import ErrorCodes
-from h2.events import DataReceived, PingAckReceived, StreamReset, WindowUpdated
+from h2.events import (
+    ConnectionTerminated,
+    DataReceived,
+    PingAckReceived,
+    StreamReset,
+    WindowUpdated,
+)
 from h2.settings import SettingCodes
 
 from kvstore.http_server import limits, messages, server
@@ -152,12 +158,16 @@ async def test_stopping_server_finishes_current_request() -> None:
         await handler_started.wait()
         stopping = asyncio.ensure_future(http.stop(grace=30))
         await asyncio.sleep(0)
-        late = client.request("/")
-        reset = await client.wait_for(StreamReset, late)
-        assert reset.error_code == ErrorCodes.REFUSED_STREAM
+        client.request("/late")
+        client.http.ping(b"arrived?")
+        client.flush()
+        await client.wait_for(PingAckReceived)
         release.set()
         _, body, _ = await client.response(first)
         assert body == b"POST / "
+        # The client may repeat the late request. A reset would use up gRPC's only retry.
+        assert (await client.wait_for(ConnectionTerminated)).last_stream_id == first
+        assert not any(isinstance(event, StreamReset) for event in client.events)
         await client.wait_closed()
         await stopping
 
