@@ -54,3 +54,15 @@ def test_session_survives_loss_of_leader(cluster: ApiCluster, program: Path) -> 
         _, errors = client.communicate("go on\n", timeout=120)
         assert client.returncode == 0, errors
         cluster.start(leader)
+
+
+def test_no_put_fails_during_rolling_restart(cluster: ApiCluster, program: Path) -> None:
+    words = (program, ",".join(cluster.endpoints), "restarts")
+    with started(*words, stdin=subprocess.PIPE) as client:
+        assert client.stdout.readline() == "writing\n"
+        for node in cluster.nodes.values():
+            node.stop()
+            node.start()
+            node.ctl("get", "restarts")  # waits until the node has caught up
+        _, errors = client.communicate("stop\n", timeout=120)
+        assert client.returncode == 0, errors

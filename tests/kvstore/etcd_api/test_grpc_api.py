@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
+from urllib.parse import unquote
 
 import pytest
 from h2.events import DataReceived, TrailersReceived
@@ -77,12 +78,7 @@ async def test_response_has_message_and_status(node: ApiNode) -> None:
             "send one message that is not compressed",
         ),
         ("KV/Put", b"\0\0\0\0\x02\xff\xff", GrpcCode.INVALID_ARGUMENT, ""),
-        (
-            "Auth/UserList",
-            frame(pb.StatusRequest()),
-            GrpcCode.UNIMPLEMENTED,
-            "kvd does not support this",
-        ),
+        ("KV/Nothing", b"", GrpcCode.UNIMPLEMENTED, "kvd: unknown method"),
         (
             "Watch/Watch",
             b"\0\xff\xff\xff\xff",
@@ -154,11 +150,61 @@ async def test_leases_are_renewed_while_the_stream_is_open(node: ApiNode) -> Non
         assert text(dict(last.headers)) == {"grpc-status": "0"}
 
 
+async def test_renewals_share_syncs_and_keep_their_order(node: ApiNode) -> None:
+    node.call("lease/grant", TTL=60, ID=1001)
+    leases = [1001, 1002] * 150
+    body = b"".join(frame(pb.LeaseKeepAliveRequest(ID=lease)) for lease in leases)
+    sync_count = node.counters()["log_syncs"]
+    async with connect_http2(node.http_port) as client:
+        stream_id = start_call(client, "Lease/LeaseKeepAlive", body)
+        responses = [await receive(client, stream_id, pb.LeaseKeepAliveResponse) for _ in leases]
+    assert [(response.ID, response.TTL) for response in responses] == [(1001, 60), (1002, 0)] * 150
+    assert node.counters()["log_syncs"] - sync_count < len(leases) / 2
+
+
+@pytest.mark.parametrize(
+    ("service", "code", "status"), [("", "0", "SERVING"), ("other", "5", "SERVICE_UNKNOWN")]
+)
+async def test_health_service(node: ApiNode, service: str, code: str, status: str) -> None:
+    request = frame(pb.HealthCheckRequest(service=service))
+    expected = pb.HealthCheckResponse(status=status)
+    async with connect_http2(node.http_port) as client:
+        check = client.request("/grpc.health.v1.Health/Check", request, **GRPC)
+        _, body, trailers = await client.response(check)
+        assert (body, trailers["grpc-status"]) == (b"" if service else frame(expected), code)
+        watch = client.request("/grpc.health.v1.Health/Watch", request, **GRPC)
+        assert await receive(client, watch, pb.HealthCheckResponse) == expected
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "advice"),
+    [
+        ("etcdserverpb.Auth/AuthStatus", "auth/status", "kvctl policy"),
+        ("etcdserverpb.Auth/RoleAdd", "auth/role/add", "kvctl policy"),
+        ("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", "kvctl snapshot save"),
+        ("etcdserverpb.Maintenance/Defragment", "maintenance/defragment", "kvctl compact"),
+        ("etcdserverpb.Maintenance/HashKV", "maintenance/hash", "kvctl hash"),
+        ("etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership", "move-leader"),
+        ("etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade", "older release"),
+        ("etcdserverpb.Cluster/MemberAdd", "cluster/member/add", "kvctl member"),
+        ("v3electionpb.Election/Campaign", "election/campaign", "etcdctl elect"),
+    ],
+)
+async def test_refusal_says_what_to_use(node: ApiNode, method: str, path: str, advice: str) -> None:
+    status, error = node.post(path, "")
+    assert (status, error["code"]) == (501, GrpcCode.UNIMPLEMENTED)
+    assert advice in error["message"]
+    async with connect_http2(node.http_port) as client:
+        _, _, trailers = await client.response(client.request(f"/{method}", b"", **GRPC))
+    assert (trailers["grpc-status"], unquote(trailers["grpc-message"])) == ("12", error["message"])
+
+
 async def test_stopping_node_ends_streams_as_unavailable(node: ApiNode) -> None:
     async with connect_http2(node.http_port) as client:
         idle = [
             start_call(client, call, body=None) for call in ("Lease/LeaseKeepAlive", "Watch/Watch")
         ]
+        idle.append(client.request("/grpc.health.v1.Health/Watch", bytes(PREFIX_SIZE), **GRPC))
         watch_stream = start_call(client, "Watch/Watch", body=None)
         send(client, watch_stream, pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
         assert (await receive(client, watch_stream, pb.WatchResponse)).created

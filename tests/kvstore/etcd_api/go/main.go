@@ -30,6 +30,7 @@ var features = map[string]func(){
 	"lease":        lease,
 	"recipes":      recipes,
 	"failover":     failover,
+	"restarts":     restarts,
 }
 
 func main() {
@@ -243,4 +244,20 @@ func failover() {
 	}
 	expect(len(get(lock.Key()).Kvs) == 1)
 	check(lock.Unlock(ctx))
+}
+
+// restarts puts keys while the test restarts nodes, and reads a line when that is done.
+func restarts() {
+	done, cancel := context.WithCancel(ctx)
+	put("restarts", "x")
+	fmt.Println("writing")
+	go func() {
+		bufio.NewReader(os.Stdin).ReadString('\n')
+		cancel()
+	}()
+	runConcurrently(4, func(int) {
+		for ; done.Err() == nil; time.Sleep(10 * time.Millisecond) {
+			put("restarts", "x")
+		}
+	})
 }

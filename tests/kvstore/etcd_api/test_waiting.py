@@ -1,0 +1,200 @@
+"""Calls wait while a node starts or has no leader, as etcd's clients expect."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncGenerator, Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from h2.events import RemoteSettingsChanged, TrailersReceived
+
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
+from kvstore.engine.errors import NodeError
+from kvstore.etcd_api import callers, startup
+from kvstore.etcd_api.callers import ApiAccess, ApiRequestContext
+from kvstore.etcd_api.keys import put
+from kvstore.etcd_api.leases import MAX_RENEWALS, keep_alive
+from kvstore.etcd_api.startup import StartupGate
+from kvstore.etcd_api.translation import ApiError
+from kvstore.service.health import Health
+from kvstore.service.kv_service import KvService
+from rpcgen_py.runtime.context import Identity, Peer
+from tests.kvstore.cluster import eventually, fetch, started, within
+from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode, post
+from tests.kvstore.etcd_api.test_grpc_api import GRPC, frame, receive, send, start_call
+from tests.kvstore.etcd_api.test_locks import Caller, queue
+from tests.kvstore.http_server.http2_client import Http2Client, connect_http2, text
+from tests.kvstore.service.fake_node import FakeNode
+from tests.ports import free_ports
+
+PUT = frame(pb.PutRequest(key=b"k"))
+NO_LEADER = {"grpc-status": "14", "grpc-message": "etcdserver: no leader"}
+
+
+async def trailers(client: Http2Client, stream_id: int) -> dict[str, str]:
+    return text(dict((await client.wait_for(TrailersReceived, stream_id)).headers))
+
+
+def http_port(cluster: ApiCluster, node: int) -> int:
+    return int(cluster.endpoints[node - 1].rpartition(":")[2])
+
+
+# ---------------------------------------------------------------------- a node that starts
+
+
+async def test_starting_node_holds_calls_until_it_stops(tmp_path: Path) -> None:
+    node = ApiNode(tmp_path, f"--peers=localhost:{free_ports(1)[0]}")
+    with node.launched():
+        node.wait_for("waiting for")
+        async with connect_http2(node.http_port) as client:
+            held = start_call(client, "KV/Put", PUT)
+            impatient = client.request("/etcdserverpb.KV/Put", PUT, **GRPC, hasleader="true")
+            assert await trailers(client, impatient) == NO_LEADER
+            paths = "/livez", "/readyz", "/health", "/health?serializable=true"
+            assert [fetch(node.http_port, path)[0] for path in paths] == [200, 503, 503, 503]
+            assert node.stop() == ""
+            assert (await trailers(client, held))["grpc-message"] == "etcdserver: server stopped"
+
+
+@pytest.mark.slow
+async def test_starting_node_answers_once_it_serves(tmp_path: Path) -> None:
+    cluster = ApiCluster(tmp_path)
+    first, port = cluster.nodes[1], http_port(cluster, 1)
+    with cluster.killed_at_end():
+        first.launch()
+        first.wait_for("waiting for")
+        async with connect_http2(port) as client, connect_http2(port) as polite_client:
+            held = start_call(client, "KV/Put", PUT)
+            # gRPC libraries wait for the server's settings, and call other nodes meanwhile.
+            polite_client.flush()
+            greeting = asyncio.ensure_future(polite_client.wait_for(RemoteSettingsChanged))
+            await client.response(client.request("/livez", method="GET"))
+            assert not (await asyncio.wait([greeting], timeout=0.2))[0]
+            cluster.start(2, 3)
+            await greeting
+            assert await trailers(client, held) == {"grpc-status": "0"}
+
+
+async def test_held_calls_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(startup, "MAX_HELD_CALLS", 1)
+    gate = StartupGate(Health())
+    with monkeypatch.context() as patch:
+        patch.setattr(startup, "HOLD_TIMEOUT", 0.0)
+        with pytest.raises(ApiError, match="still starting"):
+            await gate.wait(needs_leader=False)
+    first, second = (asyncio.ensure_future(gate.wait(needs_leader=False)) for _ in range(2))
+    with pytest.raises(ApiError, match="still starting"):
+        await second
+    access = ApiAccess(KvService(FakeNode()), frozenset(), needs_certificate=False)
+    gate.open(access)
+    assert await first is access
+
+
+# ---------------------------------------------------------------------- a node without a leader
+
+
+def context_for(node: FakeNode) -> ApiRequestContext:
+    return ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
+
+
+async def renewals(count: int) -> AsyncGenerator[pb.LeaseKeepAliveRequest, None]:
+    for _ in range(count):
+        yield pb.LeaseKeepAliveRequest(ID=1)
+
+
+@pytest.mark.parametrize(
+    ("executed", "is_renewal", "is_repeated"),
+    [
+        (kv.KV_EXECUTED_NO, False, True),
+        (kv.KV_EXECUTED_UNKNOWN, False, False),
+        (kv.KV_EXECUTED_UNKNOWN, True, True),
+    ],
+)
+async def test_call_is_repeated_only_if_harmless(
+    executed: int, is_renewal: bool, is_repeated: bool
+) -> None:
+    node = FakeNode()
+    node.error = NodeError(kv.KV_NO_QUORUM, "", executed=executed)
+    context = context_for(node)
+    call: asyncio.Future[Any] = asyncio.ensure_future(
+        anext(keep_alive(renewals(1), context))
+        if is_renewal
+        else put(pb.PutRequest(key=b"k"), context)
+    )
+    await eventually(lambda: node.proposals)
+    node.error = NodeError(kv.KV_NO_SPACE, "")
+    with pytest.raises(ApiError, match="space exceeded" if is_repeated else "timed out"):
+        await call
+
+
+async def test_wait_for_leader_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(callers, "LEADER_TIMEOUT", 0.1)
+    node = FakeNode(leader=None)
+    node.error = NodeError(kv.KV_NO_QUORUM, "")
+    with pytest.raises(ApiError, match="no leader"):
+        await put(pb.PutRequest(key=b"k"), context_for(node))
+    assert len(node.proposals) == 1
+
+
+async def test_renewals_in_flight_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = FakeNode()
+    callbacks: list[Callable[[NodeError], None]] = []
+    monkeypatch.setattr(node, "start_change", lambda *arguments: callbacks.append(arguments[3]))
+    response = asyncio.ensure_future(anext(keep_alive(renewals(1000), context_for(node))))
+    await eventually(lambda: len(callbacks) >= MAX_RENEWALS)
+    for callback in callbacks:
+        callback(NodeError(kv.KV_NO_SPACE, ""))
+    with pytest.raises(ApiError, match="space exceeded"):
+        await response
+    assert len(callbacks) == MAX_RENEWALS
+
+
+@pytest.mark.slow
+async def test_calls_wait_through_loss_of_quorum(cluster: ApiCluster) -> None:
+    survivor = cluster.followers()[0]
+    port, others = http_port(cluster, survivor), cluster.others(survivor)
+    post(port, "kv/put", encode({"key": b"quorum/holder"}))
+    await asyncio.sleep(3)  # the node learns the addresses of the others without being asked
+    async with connect_http2(port) as client:
+        with closing(Caller(port, b"quorum")) as waiter:
+            path = "/etcdserverpb.Lease/LeaseKeepAlive"
+            patient = client.request(path, None, **GRPC)
+            impatient = client.request(path, None, **GRPC, hasleader="true")
+            for node in others:
+                cluster.nodes[node].kill()
+            assert await trailers(client, impatient) == NO_LEADER
+            impatient = client.request("/etcdserverpb.KV/Put", PUT, **GRPC, hasleader="true")
+            assert await trailers(client, impatient) == NO_LEADER
+            status = post(port, "maintenance/status", "", **{"Grpc-Metadata-hasleader": "true"})
+            assert status.value["message"] == NO_LEADER["grpc-message"]
+            assert fetch(port, "/health")[0] == 503
+            assert fetch(port, "/health?serializable=true")[0] == 200
+            members = post(port, "cluster/member/list", "").value["members"]
+            urls = [[f"http://{endpoint}"] for endpoint in cluster.endpoints]
+            assert [member.get("clientURLs") for member in members] == urls
+
+            cluster.start(*others)
+            cluster.nodes[survivor].ctl("--timeout=60", "del", "quorum/holder")
+            assert waiter.response()["key"] == waiter.key
+            send(client, patient, pb.LeaseKeepAliveRequest(ID=waiter.lease))
+            assert (await receive(client, patient, pb.LeaseKeepAliveResponse)).TTL == 600
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
+def test_lock_service_and_etcdctl_exclude_each_other(cluster: ApiCluster) -> None:
+    port = http_port(cluster, 1)
+    with closing(Caller(port, b"shared")) as first:
+        first.response()
+        with started("etcdctl", "lock", "shared", env=cluster.environment) as etcdctl:
+            assert within(60, lambda: len(queue(port, b"shared")) == 2)
+            with closing(Caller(port, b"shared")) as last:
+                post(port, "lock/unlock", encode({"key": first.key}))
+                key = etcdctl.stdout.readline().strip().encode()
+                unlocked = post(port, "lock/unlock", encode({"key": key})).value
+                assert last.response()["header"]["revision"] == unlocked["header"]["revision"]
