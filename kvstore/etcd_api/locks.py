@@ -47,7 +47,8 @@ async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockRe
         lease = request.lease or (await grant(pb.LeaseGrantRequest(TTL=_DEFAULT_TTL), context)).ID
         key = b"%b/%x" % (request.name, lease)
         # Even if the caller disconnects, we must learn whether its key was created.
-        joining = asyncio.ensure_future(_join_queue(key, lease, context.fork(is_repeatable=True)))
+        change_context = context.fork(is_repeatable=True)
+        joining = asyncio.ensure_future(_join_queue(key, lease, change_context))
         has_waited = False
         try:
             create_revision = _create_revision(await asyncio.shield(joining))
@@ -58,10 +59,7 @@ async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockRe
                 has_waited = True
                 await _wait_for_delete(keys, response_header.revision, context)
         except (ApiError, asyncio.CancelledError):
-            leaving = _leave_queue(
-                key, joining, context.fork(is_repeatable=True), has_waited=has_waited
-            )
-            await asyncio.shield(leaving)
+            await asyncio.shield(_leave_queue(key, joining, change_context, has_waited=has_waited))
             raise
 
 

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, run
+from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, fetch, run
 from tests.ports import free_ports
 
 
@@ -74,6 +74,12 @@ def post(port: int, path: str, body: str, **headers: str) -> Response:
         if response.headers["Content-Type"] != "application/json":
             return Response(response.status, text)
         return Response(response.status, decode(json.loads(text)))
+
+
+def metric(port: int, name: str) -> float:
+    """Return the sum of a node's metrics that begin with `name`."""
+    lines = fetch(port, "/metrics")[1].splitlines()
+    return sum(float(line.rpartition(" ")[2]) for line in lines if line.startswith(name))
 
 
 def encode(fields: dict[str, Any]) -> str:

@@ -11,7 +11,7 @@ from h2.events import DataReceived, TrailersReceived
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore.etcd_api.translation import GrpcCode
-from tests.kvstore.etcd_api.nodes import ApiNode
+from tests.kvstore.etcd_api.nodes import ApiNode, metric
 from tests.kvstore.http_server.http2_client import Http2Client, connect_http2, text
 
 GRPC = {"content-type": "application/grpc", "te": "trailers"}
@@ -154,12 +154,12 @@ async def test_renewals_share_syncs_and_keep_their_order(node: ApiNode) -> None:
     node.call("lease/grant", TTL=60, ID=1001)
     leases = [1001, 1002] * 150
     body = b"".join(frame(pb.LeaseKeepAliveRequest(ID=lease)) for lease in leases)
-    sync_count = node.counters()["log_syncs"]
+    sync_count = metric(node.http_port, "kvd_log_write_seconds_count")
     async with connect_http2(node.http_port) as client:
         stream_id = start_call(client, "Lease/LeaseKeepAlive", body)
         responses = [await receive(client, stream_id, pb.LeaseKeepAliveResponse) for _ in leases]
     assert [(response.ID, response.TTL) for response in responses] == [(1001, 60), (1002, 0)] * 150
-    assert node.counters()["log_syncs"] - sync_count < len(leases) / 2
+    assert 0 < metric(node.http_port, "kvd_log_write_seconds_count") - sync_count < len(leases) / 2
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from kvstore.service.health import Health
 from kvstore.service.kv_service import KvService
 from rpcgen_py.runtime.context import Identity, Peer
 from tests.kvstore.cluster import eventually, fetch, started, within
-from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode, post
+from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode, metric, post
 from tests.kvstore.etcd_api.test_grpc_api import GRPC, frame, receive, send, start_call
 from tests.kvstore.etcd_api.test_locks import Caller, queue
 from tests.kvstore.http_server.http2_client import Http2Client, connect_http2, text
@@ -42,6 +42,11 @@ async def trailers(client: Http2Client, stream_id: int) -> dict[str, str]:
 
 def http_port(cluster: ApiCluster, node: int) -> int:
     return int(cluster.endpoints[node - 1].rpartition(":")[2])
+
+
+def client_urls(port: int) -> list[list[str]]:
+    members = post(port, "cluster/member/list", "").value["members"]
+    return [member.get("clientURLs", []) for member in members]
 
 
 # ---------------------------------------------------------------------- a node that starts
@@ -118,7 +123,7 @@ async def renewals(count: int) -> AsyncGenerator[pb.LeaseKeepAliveRequest, None]
 async def test_call_is_repeated_only_if_harmless(
     executed: int, is_renewal: bool, is_repeated: bool
 ) -> None:
-    node = FakeNode()
+    node = FakeNode(leader=None)
     node.error = NodeError(kv.KV_NO_QUORUM, "", executed=executed)
     context = context_for(node)
     call: asyncio.Future[Any] = asyncio.ensure_future(
@@ -127,7 +132,7 @@ async def test_call_is_repeated_only_if_harmless(
         else put(pb.PutRequest(key=b"k"), context)
     )
     await eventually(lambda: node.proposals)
-    node.error = NodeError(kv.KV_NO_SPACE, "")
+    node.leader_id, node.error = 1, NodeError(kv.KV_NO_SPACE, "")
     with pytest.raises(ApiError, match="space exceeded" if is_repeated else "timed out"):
         await call
 
@@ -156,10 +161,14 @@ async def test_renewals_in_flight_are_limited(monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.slow
 async def test_calls_wait_through_loss_of_quorum(cluster: ApiCluster) -> None:
+    # Each node asks the two others for their addresses, before anybody wants a member list.
+    status_calls = 'kvd_requests_total{code="ok",procedure="KV_STATUS"}'
+    assert within(60, lambda: metric(http_port(cluster, 1), status_calls) >= 2)
     survivor = cluster.followers()[0]
     port, others = http_port(cluster, survivor), cluster.others(survivor)
     post(port, "kv/put", encode({"key": b"quorum/holder"}))
-    await asyncio.sleep(3)  # the node learns the addresses of the others without being asked
+    urls = [[f"http://{endpoint}"] for endpoint in cluster.endpoints]
+    assert within(60, lambda: client_urls(port) == urls)
     async with connect_http2(port) as client:
         with closing(Caller(port, b"quorum")) as waiter:
             path = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -174,9 +183,7 @@ async def test_calls_wait_through_loss_of_quorum(cluster: ApiCluster) -> None:
             assert status.value["message"] == NO_LEADER["grpc-message"]
             assert fetch(port, "/health")[0] == 503
             assert fetch(port, "/health?serializable=true")[0] == 200
-            members = post(port, "cluster/member/list", "").value["members"]
-            urls = [[f"http://{endpoint}"] for endpoint in cluster.endpoints]
-            assert [member.get("clientURLs") for member in members] == urls
+            assert client_urls(port) == urls
 
             cluster.start(*others)
             cluster.nodes[survivor].ctl("--timeout=60", "del", "quorum/holder")
