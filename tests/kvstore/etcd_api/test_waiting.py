@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import http.client
 import shutil
 from collections.abc import AsyncGenerator, Callable
 from contextlib import closing
@@ -17,11 +18,12 @@ from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
 from kvstore.etcd_api import callers, startup
 from kvstore.etcd_api.callers import ApiAccess, ApiRequestContext
+from kvstore.etcd_api.calls import check_health
 from kvstore.etcd_api.keys import put
 from kvstore.etcd_api.leases import MAX_RENEWALS, keep_alive
 from kvstore.etcd_api.startup import StartupGate
 from kvstore.etcd_api.translation import ApiError
-from kvstore.service.health import Health
+from kvstore.service.health import Health, RefusingNode
 from kvstore.service.kv_service import KvService
 from rpcgen_py.runtime.context import Identity, Peer
 from tests.kvstore.cluster import eventually, fetch, started, within
@@ -54,8 +56,10 @@ def client_urls(port: int) -> list[list[str]]:
 
 async def test_starting_node_holds_calls_until_it_stops(tmp_path: Path) -> None:
     node = ApiNode(tmp_path, f"--peers=localhost:{free_ports(1)[0]}")
-    with node.launched():
+    json_client = http.client.HTTPConnection("localhost", node.http_port, timeout=60)
+    with node.launched(), closing(json_client):
         node.wait_for("waiting for")
+        json_client.request("POST", "/v3/kv/put", encode({"key": b"k"}))
         async with connect_http2(node.http_port) as client:
             held = start_call(client, "KV/Put", PUT)
             impatient = client.request("/etcdserverpb.KV/Put", PUT, **GRPC, hasleader="true")
@@ -64,6 +68,8 @@ async def test_starting_node_holds_calls_until_it_stops(tmp_path: Path) -> None:
             assert [fetch(node.http_port, path)[0] for path in paths] == [200, 503, 503, 503]
             assert node.stop() == ""
             assert (await trailers(client, held))["grpc-message"] == "etcdserver: server stopped"
+        with json_client.getresponse() as response:
+            assert (response.status, b"server stopped" in response.read()) == (503, True)
 
 
 @pytest.mark.slow
@@ -105,6 +111,13 @@ async def test_held_calls_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def context_for(node: FakeNode) -> ApiRequestContext:
     return ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
+
+
+async def test_removed_node_is_not_serving() -> None:
+    node = RefusingNode(FakeNode().config, lambda: NodeError(kv.KV_FAILED, "it was removed"))
+    context = ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
+    response = await check_health(pb.HealthCheckRequest(), context)
+    assert response.status == pb.HealthCheckResponse.NOT_SERVING
 
 
 async def renewals(count: int) -> AsyncGenerator[pb.LeaseKeepAliveRequest, None]:
