@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
+from collections import deque
 from contextlib import aclosing
 from functools import partial
 from itertools import count, groupby
@@ -46,6 +47,9 @@ _POLL_MS: Final = 60_000
 
 _MAX_PENDING: Final = 16
 """Maximum number of responses queued for the client to read."""
+
+_MAX_ENDED_IDS: Final = 1000
+"""Maximum number of watches that a stream remembers after the node has cancelled them."""
 
 _FRAGMENT_SIZE: Final = 1 << 20
 """Maximum number of bytes of keys and values in a fragment with several events."""
@@ -207,6 +211,8 @@ class WatchStream:
         self._context = context
         self._responses: asyncio.Queue[_Response | Exception | None] = asyncio.Queue(_MAX_PENDING)
         self._watches: dict[int, tuple[_Watch, asyncio.Task[None]]] = {}
+        self._ended_ids: deque[int] = deque(maxlen=_MAX_ENDED_IDS)
+        """Watches that this node has cancelled. As in etcd, the client cancels them, too."""
         self._free_ids = count()
         self._progress = _Progress(0, set())
 
@@ -275,7 +281,7 @@ class WatchStream:
                 self._revision, _NO_WATCH, created=True, canceled=True, cancel_reason=reason
             )
             return
-        watch_id = request.watch_id or next(i for i in self._free_ids if i not in self._watches)
+        watch_id = request.watch_id or next(i for i in self._free_ids if not self._is_taken(i))
         await self._send(watch.created_revision, watch_id, created=True)
         self._watches[watch_id] = watch, self._start_task(partial(self._follow, watch_id, watch))
 
@@ -283,15 +289,22 @@ class WatchStream:
         await self._context.catch_up()
         watch = _Watch(request, self._context.fork())
         await watch.start()
-        if request.watch_id and request.watch_id in self._watches:
+        if request.watch_id and self._is_taken(request.watch_id):
             raise _WatchCancelledError("mvcc: duplicate watch ID provided on the WatchStream")
         return watch
+
+    def _is_taken(self, watch_id: int) -> bool:
+        return watch_id in self._watches or watch_id in self._ended_ids
 
     async def _cancel(self, watch_id: int) -> None:
         if watch_id in self._watches:
             _, task = self._watches.pop(watch_id)
             task.cancel()
-            await self._send(self._revision, watch_id, canceled=True)
+        elif watch_id in self._ended_ids:
+            self._ended_ids.remove(watch_id)
+        else:
+            return
+        await self._send(self._revision, watch_id, canceled=True)
 
     async def _report_progress(self) -> None:
         """Tell the client a revision up to which all its watches have got their events."""
@@ -335,6 +348,7 @@ class WatchStream:
                 cancel_reason=error.reason,
             )
             del self._watches[watch_id]
+            self._ended_ids.append(watch_id)
             self._progress.remove(watch)
 
     async def _send_events(

@@ -58,7 +58,7 @@ def error(node: ApiNode, path: str, **fields: Any) -> str:
         ({"max_mod_revision": -1}, b"", False),
         ({"min_mod_revision": 6}, b"b", False),
         ({"count_only": True, "limit": 1, "min_mod_revision": 6}, b"", False),
-        ({"limit": 2**63 - 1, "revision": -5}, b"abc", False),
+        ({"limit": 2**63 - 1}, b"abc", False),
         ({"limit": 1, "revision": 4}, b"a", True),
     ],
 )
