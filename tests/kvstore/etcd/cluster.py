@@ -40,7 +40,8 @@ class EtcdCluster:
     """A cluster whose members are numbered from 0, like `endpoints`.
 
     With an `authority`, clients need TLS and a certificate. `user` is an administrator with the
-    password "secret"; "" turns authentication off. Every member is started with `flags`.
+    password "secret"; "" turns authentication off. Every member is started with `flags`, from
+    `executable` if you give one.
     """
 
     def __init__(
@@ -50,11 +51,13 @@ class EtcdCluster:
         members: int = 1,
         authority: Authority | None = None,
         user: str = "",
+        executable: str = "",
     ) -> None:
         ports = free_ports(_PORTS * members)
         self._ports = [ports[i : i + _PORTS] for i in range(0, len(ports), _PORTS)]
         self._directory = directory
         self._flags = flags
+        self._executable = executable or program("etcd")
         self._authority = authority
         self._user = user
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -177,7 +180,7 @@ class EtcdCluster:
         with (self._directory / f"m{member}.log").open("ab") as log:
             self._processes[member] = subprocess.Popen(
                 [
-                    program("etcd"),
+                    self._executable,
                     f"--name=m{member}",
                     f"--data-dir={self._directory / f'm{member}'}",
                     f"--listen-client-urls={scheme}://127.0.0.1:{client}",
