@@ -80,14 +80,14 @@ def test_undetected_defect_leaves_promise_in_doubt() -> None:
     }
     output, _ = start(repr(attacks)).communicate(timeout=60)
     assert "IN DOUBT   A watch delivers each change once and in order\n" in output
-    assert "Promises: 12 not tried, 1 IN DOUBT." in output
+    assert "Promises: 13 not tried, 1 IN DOUBT." in output
 
 
 def test_run_without_attacks_fails() -> None:
     process = start("prove.ATTACKS", "--minutes=0")
     output, _ = process.communicate(timeout=60)
     assert process.returncode == 1
-    assert "Promises: 13 not tried." in output
+    assert "Promises: 14 not tried." in output
 
 
 def processes_with(text: str) -> list[str]:
