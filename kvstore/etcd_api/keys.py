@@ -41,9 +41,8 @@ class _CompactedError(Exception):
 
 async def read_range(request: pb.RangeRequest, context: ApiRequestContext) -> pb.RangeResponse:
     """Return all items of a range, as etcd does, even if the store needs several pages."""
-    service = context.service
-    if request.serializable and service.node.state_machine.revision < service.forwarded_revision:
-        await context.catch_up()  # a member of etcd has all changes that it has acknowledged
+    if request.serializable:
+        await context.catch_up_with_forwarded()
     for _ in range(1 if request.revision > 0 else _ATTEMPTS):
         try:
             return await _read_pages(request, context)

@@ -304,6 +304,7 @@ class WatchStream:
             self._ended_ids.remove(watch_id)
         else:
             return
+        await self._context.catch_up_with_forwarded()
         await self._send(self._revision, watch_id, canceled=True)
 
     async def _report_progress(self) -> None:

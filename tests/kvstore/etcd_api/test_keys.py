@@ -181,3 +181,4 @@ def test_follower_has_the_changes_that_it_acknowledged(cluster: ApiCluster) -> N
                 if header := call(client, "kv/put", key=b"k").get("header"):  # or no leader
                     (item,) = call(client, "kv/range", key=b"k", serializable=True)["kvs"]
                     assert item["mod_revision"] == header["revision"]
+                    assert header["member_id"] == str(number)
