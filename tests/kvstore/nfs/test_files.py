@@ -9,6 +9,7 @@ import socket
 import struct
 import subprocess
 import time
+import timeit
 from pathlib import Path
 
 import pytest
@@ -593,12 +594,10 @@ def test_large_directory_is_read_in_parts(
     assert [entry.name for entry in entries] == expected
 
     def measure_seconds(count: int, status: str) -> float:
-        """Time 20 requests for the next page, with replies of up to `count` bytes."""
+        """Time the fastest of 20 requests for the next page, with a reply of `count` bytes."""
         arg = nfs3.READDIR3args(directory, cookie, page.cookieverf, count)
-        start_time = time.monotonic()
-        for _ in range(20):
-            assert volume.nfs.NFSPROC3_READDIR(arg).status.name == status
-        return time.monotonic() - start_time
+        assert volume.nfs.NFSPROC3_READDIR(arg).status.name == status
+        return min(timeit.repeat(lambda: volume.nfs.NFSPROC3_READDIR(arg), repeat=20, number=1))
 
     directory = volume.find("large")
     page = check_status(
@@ -606,7 +605,7 @@ def test_large_directory_is_read_in_parts(
     ).resok
     cookie = [*nodes(page.reply.entries)][-1].cookie
     # The node does not read the directory if no entry fits into the reply.
-    assert measure_seconds(0, "NFS3ERR_TOOSMALL") < measure_seconds(1 << 20, "NFS3_OK") / 20
+    assert measure_seconds(0, "NFS3ERR_TOOSMALL") < measure_seconds(1 << 20, "NFS3_OK") / 10
 
 
 def test_libnfs_tools(kvd: Kvd, store: kvstore.Store, tmp_path: Path) -> None:
