@@ -80,7 +80,8 @@ def load(path: Path, progress: Callable[[int], None] = lambda _: None) -> Iterat
         head = file.read(len(MAGIC))
         if _is_etcd_snapshot(head):
             raise CorruptSnapshotError(
-                f"{path}: a snapshot of etcd; use etcdutl (before etcd 3.5: etcdctl) snapshot"
+                f"{path}: a snapshot of etcd; use etcdutl (before etcd 3.5: etcdctl) snapshot. To "
+                "move etcd's keys into this store, use kvctl import or etcdctl make-mirror"
             )
         if head.startswith(_GZIP):
             raise CorruptSnapshotError(f"{path}: compressed; decompress it first, with gunzip")

@@ -29,7 +29,7 @@ _REFUSALS: Final = (
     _Refusal(
         ("Maintenance/Defragment",),
         ("maintenance/defragment",),
-        "defrag is not needed; to free space, use kvctl compact",
+        "defrag is not needed; to free the space of old revisions, use kvctl compact REVISION",
     ),
     _Refusal(
         ("Maintenance/Hash",),
