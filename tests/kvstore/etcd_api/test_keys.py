@@ -148,6 +148,17 @@ def test_invalid_transaction_is_rejected(node: ApiNode, operations: Any, message
     assert message in error(node, "kv/txn", success=operations)
 
 
+@pytest.mark.parametrize("depth", [32, 33, 100])
+def test_depth_of_transaction_is_limited(node: ApiNode, depth: int) -> None:
+    operation: Any = READ
+    for _ in range(depth):
+        operation = nested(success=[operation])
+    if depth == 32:
+        assert node.call("kv/txn", success=[operation])["succeeded"]
+    else:
+        assert "too many operations" in error(node, "kv/txn", success=[operation])
+
+
 def test_both_branches_may_change_a_key(node: ApiNode) -> None:
     inner = nested(success=[put(b"d/1")], failure=[DELETE, DELETE])
     assert node.call("kv/txn", success=[inner], failure=[put(b"d/1")])["succeeded"]
