@@ -42,13 +42,13 @@ _RETRY_DELAY: Final = 0.25
 
 
 async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockResponse:
-    """Wait for a lock. A caller that disconnects, or gets an error, leaves the queue."""
+    """Wait for a lock. A waiter that disconnects, or gets an error, leaves the queue."""
     with _errors_as_unknown(), context.cancel_on_disconnect():
         lease = request.lease or (await grant(pb.LeaseGrantRequest(TTL=_DEFAULT_TTL), context)).ID
         key = b"%b/%x" % (request.name, lease)
         # Even if the caller disconnects, we must learn whether its key was created.
-        change_context = context.fork(is_repeatable=True)
-        joining = asyncio.ensure_future(_join_queue(key, lease, change_context))
+        join_context = context.fork(is_repeatable=True)
+        joining = asyncio.ensure_future(_join_queue(key, lease, join_context))
         has_waited = False
         try:
             create_revision = _create_revision(await asyncio.shield(joining))
@@ -58,8 +58,17 @@ async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockRe
                     return pb.LockResponse(header=response_header, key=key)
                 has_waited = True
                 await _wait_for_delete(keys, response_header.revision, context)
-        except (ApiError, asyncio.CancelledError):
-            await asyncio.shield(_leave_queue(key, joining, change_context, has_waited=has_waited))
+        except (ApiError, asyncio.CancelledError) as error:
+            join_context.cancel()  # the next leader must not create a key that nobody wants
+            await asyncio.shield(
+                _leave_queue(
+                    key,
+                    joining,
+                    context.fork(is_repeatable=True),
+                    has_waited=has_waited,
+                    has_disconnected=isinstance(error, asyncio.CancelledError),
+                )
+            )
             raise
 
 
@@ -147,13 +156,19 @@ async def _leave_queue(
     context: ApiRequestContext,
     *,
     has_waited: bool,
+    has_disconnected: bool,
 ) -> None:
-    """Delete the caller's key, unless an earlier call may hold the lock with it."""
+    """Delete the caller's key, unless another call with its lease may hold the lock with it."""
     with suppress(ApiError):  # the key then ends with its lease
         joined = await joining
-        if joined.succeeded or has_waited:
-            is_same_key = pb.Compare(
-                key=key, target=pb.Compare.CREATE, create_revision=_create_revision(joined)
-            )
-            delete_key = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
-            await txn(pb.TxnRequest(compare=[is_same_key], success=[delete_key]), context)
+        if not (joined.succeeded or has_waited):
+            return
+        create_revision = _create_revision(joined)
+        if has_disconnected and not has_waited:
+            # The caller may have called again, and got the lock at once. etcd keeps the key, too.
+            keys, _ = await _read_queue(key, create_revision, context)
+            if keys == [key]:
+                return
+        is_same_key = pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=create_revision)
+        delete_key = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
+        await txn(pb.TxnRequest(compare=[is_same_key], success=[delete_key]), context)

@@ -6,7 +6,7 @@ import asyncio
 import http.client
 import shutil
 from collections.abc import AsyncGenerator, Callable
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,7 @@ from h2.events import RemoteSettingsChanged, TrailersReceived
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
-from kvstore.etcd_api import callers, startup
+from kvstore.etcd_api import callers, locks, startup
 from kvstore.etcd_api.callers import ApiAccess, ApiRequestContext
 from kvstore.etcd_api.calls import check_health
 from kvstore.etcd_api.keys import put
@@ -157,6 +157,46 @@ async def test_wait_for_leader_is_limited(monkeypatch: pytest.MonkeyPatch) -> No
     with pytest.raises(ApiError, match="no leader"):
         await put(pb.PutRequest(key=b"k"), context_for(node))
     assert len(node.proposals) == 1
+
+
+def start_lock(node: FakeNode) -> asyncio.Task[pb.LockResponse]:
+    """Start a call that locks with the key `name/1`."""
+    context = context_for(node)
+    context.cancel_on_disconnect = nullcontext
+    return asyncio.create_task(locks.lock(pb.LockRequest(name=b"name", lease=1), context))
+
+
+async def test_abandoned_lock_is_not_repeated_with_next_leader() -> None:
+    node = FakeNode(leader=None)
+    node.error = NodeError(kv.KV_NO_QUORUM, "")
+    call = start_lock(node)
+    await eventually(lambda: node.proposals)
+    call.cancel()
+    node.leader_id, node.error = 1, NodeError(kv.KV_NO_SPACE, "")
+    await asyncio.wait([call])
+    assert len(node.proposals) == 1
+
+
+@pytest.mark.parametrize("older_keys", [[], [b"name/2"]])
+async def test_abandoned_lock_keeps_key_that_a_repeated_call_may_hold(
+    monkeypatch: pytest.MonkeyPatch, older_keys: list[bytes]
+) -> None:
+    changes: list[str | None] = []
+
+    async def txn(request: pb.TxnRequest, _: ApiRequestContext) -> pb.TxnResponse:
+        if not changes:
+            call.cancel()
+        changes.append(request.success[0].WhichOneof("request"))
+        return pb.TxnResponse(succeeded=True)
+
+    async def read_queue(key: bytes, *_: Any) -> tuple[list[bytes], pb.ResponseHeader]:
+        return [key, *older_keys], pb.ResponseHeader()
+
+    monkeypatch.setattr(locks, "txn", txn)
+    monkeypatch.setattr(locks, "_read_queue", read_queue)
+    call = start_lock(FakeNode())
+    await asyncio.wait([call])
+    assert ("request_delete_range" in changes) == bool(older_keys)
 
 
 async def test_renewals_in_flight_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
