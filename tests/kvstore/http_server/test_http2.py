@@ -156,9 +156,11 @@ async def test_stopping_server_finishes_current_request() -> None:
     async with connect_http2(port) as client:
         first = client.request("/")
         await handler_started.wait()
-        stopping = asyncio.ensure_future(http.stop(grace=30))
+        stopping = asyncio.ensure_future(http.stop(30, refused_paths=frozenset({"/stream"})))
         await asyncio.sleep(0)
-        client.request("/late")
+        reset = await client.wait_for(StreamReset, client.request("/stream"))
+        assert reset.error_code == ErrorCodes.REFUSED_STREAM
+        late = client.request("/late")
         client.http.ping(b"arrived?")
         client.flush()
         await client.wait_for(PingAckReceived)
@@ -167,7 +169,7 @@ async def test_stopping_server_finishes_current_request() -> None:
         assert body == b"POST / "
         # The client may repeat the late request. A reset would use up gRPC's only retry.
         assert (await client.wait_for(ConnectionTerminated)).last_stream_id == first
-        assert not any(isinstance(event, StreamReset) for event in client.events)
+        assert late not in [e.stream_id for e in client.events if isinstance(e, StreamReset)]
         await client.wait_closed()
         await stopping
 
