@@ -3,6 +3,10 @@
 Each caller puts the key `NAME/LEASE`, and the oldest key holds the lock. `etcdctl lock` and the
 `Mutex` of Go's client do the same, so they all exclude each other. A waiter watches only the key
 before its own, so a release wakes one waiter.
+
+A caller that gives up often calls again with the same lease, and so with the same key. The node of
+the first call may delete that key only later. So each call puts the key, and deletes it only if no
+other call has put it since. Otherwise the second call could hold the lock without a key.
 """
 
 from __future__ import annotations
@@ -58,17 +62,10 @@ async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockRe
                     return pb.LockResponse(header=response_header, key=key)
                 has_waited = True
                 await _wait_for_delete(keys, response_header.revision, context)
-        except (ApiError, asyncio.CancelledError) as error:
+        except (ApiError, asyncio.CancelledError):
             join_context.cancel()  # the next leader must not create a key that nobody wants
-            await asyncio.shield(
-                _leave_queue(
-                    key,
-                    joining,
-                    context.fork(is_repeatable=True),
-                    has_waited=has_waited,
-                    has_disconnected=isinstance(error, asyncio.CancelledError),
-                )
-            )
+            leave_context = context.fork(is_repeatable=True)
+            await asyncio.shield(_leave_queue(key, joining, leave_context, has_waited=has_waited))
             raise
 
 
@@ -92,11 +89,11 @@ def _errors_as_unknown() -> Iterator[None]:
 
 async def _join_queue(key: bytes, lease: int, context: ApiRequestContext) -> pb.TxnResponse:
     """Create the caller's key. If it exists, the caller keeps its place."""
-    read = pb.RequestOp(request_range=pb.RangeRequest(key=key, keys_only=True))
+    put_again = pb.PutRequest(key=key, ignore_value=True, ignore_lease=True, prev_kv=True)
     request = pb.TxnRequest(
         compare=[pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=0)],
         success=[pb.RequestOp(request_put=pb.PutRequest(key=key, lease=lease))],
-        failure=[read],
+        failure=[pb.RequestOp(request_put=put_again)],
     )
     return await txn(request, context)
 
@@ -105,7 +102,7 @@ def _create_revision(joined: pb.TxnResponse) -> int:
     """Return the revision at which the caller's key was created."""
     if joined.succeeded:
         return joined.header.revision
-    return joined.responses[0].response_range.kvs[0].create_revision
+    return joined.responses[0].response_put.prev_kv.create_revision
 
 
 async def _read_queue(
@@ -156,19 +153,16 @@ async def _leave_queue(
     context: ApiRequestContext,
     *,
     has_waited: bool,
-    has_disconnected: bool,
 ) -> None:
     """Delete the caller's key, unless another call with its lease may hold the lock with it."""
     with suppress(ApiError):  # the key then ends with its lease
         joined = await joining
         if not (joined.succeeded or has_waited):
-            return
-        create_revision = _create_revision(joined)
-        if has_disconnected and not has_waited:
-            # The caller may have called again, and got the lock at once. etcd keeps the key, too.
-            keys, _ = await _read_queue(key, create_revision, context)
-            if keys == [key]:
+            keys, _ = await _read_queue(key, _create_revision(joined), context)
+            if keys == [key]:  # an earlier call may have got the lock
                 return
-        is_same_key = pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=create_revision)
+        is_unchanged = pb.Compare(
+            key=key, target=pb.Compare.MOD, mod_revision=joined.header.revision
+        )
         delete_key = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
-        await txn(pb.TxnRequest(compare=[is_same_key], success=[delete_key]), context)
+        await txn(pb.TxnRequest(compare=[is_unchanged], success=[delete_key]), context)

@@ -39,10 +39,10 @@ def queue(port: int, name: bytes) -> list[bytes]:
 
 
 class Caller:
-    """A JSON call of Lock with a new lease. The constructor returns once it is in the queue."""
+    """A JSON call of Lock, by default with a new lease. It returns once its key is in the queue."""
 
-    def __init__(self, port: int, name: bytes) -> None:
-        self.lease = new_lease(port)
+    def __init__(self, port: int, name: bytes, lease: int = 0) -> None:
+        self.lease = lease or new_lease(port)
         self.key = b"%b/%x" % (name, self.lease)
         self._connection = http.client.HTTPConnection("localhost", port, timeout=60)
         body = encode({"name": name, "lease": self.lease})
@@ -63,7 +63,7 @@ def test_lock_has_key_of_go_mutex(node: ApiNode) -> None:
     (item,) = node.call("kv/range", key=locked["key"])["kvs"]
     assert (item["key"], item["lease"]) == (b"first/-1a", -26)
     assert locked["header"]["revision"] == item["create_revision"]
-    assert node.call("lock/lock", name=b"first", lease=-26) == locked  # and nothing is changed
+    assert node.call("lock/lock", name=b"first", lease=-26)["key"] == locked["key"]
     assert node.call("lock/lock", lease=-26)["key"] == b"/-1a"
     unlocked = node.call("lock/unlock", key=locked["key"])
     assert queue(node.http_port, b"first") == []
@@ -109,6 +109,19 @@ def test_json_waiter_that_disconnects_leaves_queue(node: ApiNode) -> None:
     node.call("kv/put", key=b"json/holder")
     Caller(node.http_port, b"json").close()
     assert within(60, lambda: queue(node.http_port, b"json") == [b"json/holder"])
+
+
+def test_end_of_first_call_leaves_key_to_second_call(node: ApiNode) -> None:
+    node.call("kv/put", key=b"again/holder")
+    first = Caller(node.http_port, b"again")
+    with closing(Caller(node.http_port, b"again", first.lease)) as second:
+        assert within(60, lambda: node.counters()["watches"] == 2)
+        txn_count = node.counters()["calls_txn"]
+        first.close()
+        assert within(60, lambda: node.counters()["calls_txn"] > txn_count)
+        node.call("lock/unlock", key=b"again/holder")
+        assert second.response()["key"] == second.key
+    assert queue(node.http_port, b"again") == [second.key]
 
 
 @pytest.mark.parametrize("closes_connection", [False, True])

@@ -178,7 +178,7 @@ async def test_abandoned_lock_is_not_repeated_with_next_leader() -> None:
 
 
 @pytest.mark.parametrize("older_keys", [[], [b"name/2"]])
-async def test_abandoned_lock_keeps_key_that_a_repeated_call_may_hold(
+async def test_abandoned_lock_keeps_key_that_an_earlier_call_may_hold(
     monkeypatch: pytest.MonkeyPatch, older_keys: list[bytes]
 ) -> None:
     changes: list[str | None] = []
@@ -187,7 +187,7 @@ async def test_abandoned_lock_keeps_key_that_a_repeated_call_may_hold(
         if not changes:
             call.cancel()
         changes.append(request.success[0].WhichOneof("request"))
-        return pb.TxnResponse(succeeded=True)
+        return pb.TxnResponse(succeeded=False, responses=[pb.ResponseOp()])  # the key existed
 
     async def read_queue(key: bytes, *_: Any) -> tuple[list[bytes], pb.ResponseHeader]:
         return [key, *older_keys], pb.ResponseHeader()
