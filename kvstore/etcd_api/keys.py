@@ -20,12 +20,11 @@ from kvstore.etcd_api.translation import (
     range_op,
     sorts_first_keys,
 )
+from kvstore.mvcc.command_results import items_size
 from kvstore.mvcc.ranges import count_op, has_filters, sort_items
 from kvstore.service.in_process_calls import HEADER
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from kvstore.etcd_api.callers import ApiRequestContext
 
 _SERIALIZABLE: Final = replace(HEADER, consistency=kv.KV_SERIALIZABLE)
@@ -68,7 +67,7 @@ async def _read_pages(request: pb.RangeRequest, context: ApiRequestContext) -> p
         page_op = replace(page_op, limit=min(max(max_items - len(items), 0), kv.KV_ITEMS_MAX))
         reply = await _call_range(call_header, page_op, context)
         ok: kv.kv_range_ok = reply.result.ok
-        size += _size(ok.items)
+        size += items_size(ok.items)
         if size > MAX_RESPONSE and is_sorted_by_key and limit:
             more = True  # the page ends early
             break
@@ -76,7 +75,7 @@ async def _read_pages(request: pb.RangeRequest, context: ApiRequestContext) -> p
         more = ok.more
         if not is_sorted_by_key and limit and len(items) > 2 * limit + 1:
             items = sort_items(items, op)[: limit + 1]  # the others cannot be among the first
-            size = _size(items)
+            size = items_size(items)
         if size > MAX_RESPONSE:
             text = f"kvd: the response has more than {MAX_RESPONSE} bytes; read it in pages, by key"
             raise ApiError(GrpcCode.RESOURCE_EXHAUSTED, text)
@@ -113,10 +112,6 @@ async def _call_range(
     if reply.result.code == kv.KV_COMPACTED:
         raise _CompactedError
     return reply
-
-
-def _size(items: Iterable[kv.kv_item]) -> int:
-    return sum([len(item.key) + len(item.value) for item in items])
 
 
 async def put(request: pb.PutRequest, context: ApiRequestContext) -> pb.PutResponse:

@@ -34,6 +34,7 @@ from kvstore.etcd_api.translation import (
     key_range,
     node_stopping_error,
 )
+from kvstore.mvcc.command_results import items_size
 from kvstore.service.in_process_calls import HEADER
 from kvstore.service.requests import reply_header
 
@@ -366,4 +367,4 @@ def _revision(kv_event: kv.kv_event) -> int:
 
 def _size(kv_event: kv.kv_event) -> int:
     items = (kv_event.item,) if kv_event.previous is None else (kv_event.item, kv_event.previous)
-    return sum(len(item.key) + len(item.value) for item in items)
+    return items_size(items)
