@@ -11,7 +11,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.transport.asyncio_handlers import DEFERRED, TIME_SLICE, HandlerRunner
+from rpcgen_py.runtime.tls.session import start_server_tls
+from rpcgen_py.runtime.transport.asyncio_handlers import DEFERRED, HandlerRunner
 from rpcgen_py.runtime.transport.asyncio_server_stream import Connections, ServerStream
 from rpcgen_py.runtime.transport.asyncio_sockets import AsyncPendingHandshake
 from rpcgen_py.runtime.transport.connection import clamp_delay
@@ -24,6 +25,7 @@ from rpcgen_py.runtime.transport.limits import (
 )
 from rpcgen_py.runtime.transport.listeners import bind, listening_address
 from rpcgen_py.runtime.transport.server_datagrams import RECEIVE_SIZE, DatagramCalls, Endpoint
+from rpcgen_py.runtime.transport.turns import TIME_SLICE
 
 if TYPE_CHECKING:
     import socket
@@ -201,9 +203,10 @@ class AsyncServer:
         )
         if self._contexts is not None and transport == "tcp" and peer is None:
             stream = functools.partial(ServerStream, connections, "tcp")
+            start_tls = functools.partial(start_server_tls, self._contexts)
             wait_for_turn = connections.runner.wait_for_turn
             new_protocol = functools.partial(
-                AsyncPendingHandshake, self._contexts, self._handshakes, stream, wait_for_turn
+                AsyncPendingHandshake, start_tls, self._handshakes, stream, wait_for_turn
             )
         try:
             connection.setblocking(False)
@@ -270,7 +273,7 @@ class AsyncServer:
         if self._contexts is not None and transport == "tcp":
             new_protocol = functools.partial(
                 AsyncPendingHandshake,
-                self._contexts,
+                functools.partial(start_server_tls, self._contexts),
                 self._handshakes,
                 new_protocol,
                 connections.runner.wait_for_turn,

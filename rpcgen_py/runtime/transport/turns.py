@@ -1,0 +1,80 @@
+"""The turns that the connections of an asyncio server take, so that none can stall the others."""
+
+from __future__ import annotations
+
+from collections import deque
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+TIME_SLICE: Final = 0.002
+"""Seconds that one connection may spend running calls before the next one gets its turn."""
+
+_ROUND_TIME: Final = 0.02
+"""Seconds that a round of turns may last before the event loop gets to poll for I/O."""
+
+
+class TurnScheduler:
+    """The queue of connections that wait for a turn, with one round in each loop iteration.
+
+    In its turn, a connection works for `time_slice` seconds. While the server `is_full`,
+    connections can also wait for room. Call `schedule_round` after you have reset that flag.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.is_full = False
+        self.time_slice = TIME_SLICE  # 0 if other connections have their turn first
+        self._turn_queue: deque[Callable[[], None]] = deque()
+        self._room_queue: deque[Callable[[], None]] = deque()
+        self._is_round_scheduled = False
+        self._round_deadline = 0.0
+
+    def wait_for_turn(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once, after the callbacks that are already queued."""
+        self._turn_queue.append(callback)
+        self.schedule_round()
+        self._check_round()
+
+    def wait_for_room(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once, when there may be room for another call."""
+        self._room_queue.append(callback)
+
+    def schedule_round(self) -> None:
+        """Run a round in the next iteration of the event loop, if a connection can continue."""
+        if not self._is_round_scheduled and (
+            self._turn_queue or (self._room_queue and not self.is_full)
+        ):
+            self._is_round_scheduled = True
+            self._round_deadline = monotonic() + _ROUND_TIME
+            self.loop.call_soon(self._run_round)
+
+    def _run_round(self) -> None:
+        """Resume the connections that are waiting for their turn or for capacity."""
+        self.time_slice = TIME_SLICE
+        self._round_deadline = monotonic() + _ROUND_TIME
+        try:
+            while self.time_slice:
+                if self._room_queue and not self.is_full:
+                    self._turn_queue.append(self._room_queue.popleft())
+                if not self._turn_queue:
+                    break
+                continue_connection = self._turn_queue.popleft()
+                continue_connection()
+                self._check_round()
+        finally:  # the others continue even if one of them raises an exception
+            self._is_round_scheduled = False
+            self.schedule_round()
+            if not self._is_round_scheduled:
+                self.time_slice = TIME_SLICE
+
+    def _check_round(self) -> None:
+        """End the current round if its time is up.
+
+        Connections that receive several calls then wait for the next round.
+        """
+        if self._is_round_scheduled and monotonic() >= self._round_deadline:
+            self.time_slice = 0.0
