@@ -6,19 +6,25 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore.etcd_api import grpc_api, json_api
 from kvstore.etcd_api.callers import ApiAccess
 from kvstore.etcd_api.translation import ApiError, GrpcCode
 from kvstore.http_server.messages import BodyMemoryQuota, HttpRequest
+from kvstore.service.accounts import TOKEN_SECONDS, Authenticator
 from kvstore.service.kv_service import KvService
+from kvstore.service.policy import parse_policy
 from rpcgen_py.runtime.context import Peer
 from tests.kvstore.cluster import fetch
 from tests.kvstore.etcd_api.nodes import ApiNode
 from tests.kvstore.service.fake_node import FakeNode
+from tests.kvstore.service.test_accounts import ACCOUNTS, Clock
 
 LOOPBACK, NETWORK = "127.0.0.1", "192.0.2.1"
 OTHER = "192.0.2.9"
+LOCAL_PEER = Peer("tcp", LOOPBACK, port=9, local_host=LOOPBACK)
+ACCOUNT = f'[[account]]\nname = "app"\npassword = "{ACCOUNTS["app"]}"\n'
 
 
 @pytest.mark.parametrize(
@@ -41,10 +47,10 @@ def test_clients_need_access_to_rpc_port(
     access = ApiAccess(KvService(FakeNode()), frozenset(listen), needs_certificate=False)
     peer = Peer("tcp", client, port=9, local_host=server)
     if has_access:
-        assert access.admit(peer, "").peer is peer
+        assert access.admit(peer, {}, "").peer is peer
     else:
         with pytest.raises(ApiError, match="cannot use the store at this address"):
-            access.admit(peer, "")
+            access.admit(peer, {}, "")
 
 
 @pytest.mark.parametrize("is_grpc", [True, False], ids=["grpc", "json"])
@@ -75,8 +81,66 @@ async def test_body_of_unknown_client_is_not_read(is_grpc: bool) -> None:
 def test_certificate_is_required_as_for_rpc() -> None:
     access = ApiAccess(KvService(FakeNode()), frozenset([LOOPBACK]), needs_certificate=True)
     with pytest.raises(ApiError, match="use a client certificate"):
-        access.admit(Peer("tcp", LOOPBACK, port=9, local_host=LOOPBACK), "")
-    access.admit(Peer("tcp", LOOPBACK, port=9, local_host=LOOPBACK, certificate="CN=app"), "")
+        access.admit(Peer("tcp", LOOPBACK, port=9, local_host=LOOPBACK), {}, "")
+    access.admit(Peer("tcp", LOOPBACK, port=9, local_host=LOOPBACK, certificate="CN=app"), {}, "")
+
+
+def access_with(policy: str) -> ApiAccess:
+    service = KvService(FakeNode(), policy=parse_policy(ACCOUNT + policy))
+    return ApiAccess(service, frozenset([LOOPBACK]), needs_certificate=False)
+
+
+async def log_in(access: ApiAccess) -> str:
+    service = access.service
+    accounts = service.policy.accounts
+    return str(await service.authenticator.authenticate("app", "secret", LOOPBACK, accounts))
+
+
+async def test_caller_without_rights_may_only_log_in() -> None:
+    access = access_with('[[allow]]\ncertificates = ["CN=web"]\noperations = ["status"]')
+    with pytest.raises(ApiError, match="user name is empty"):
+        access.admit(LOCAL_PEER, {}, "")
+    access.admit_without_rights(LOCAL_PEER, {})
+    with pytest.raises(ApiError, match="permission denied"):
+        access.admit(LOCAL_PEER, {}, await log_in(access))
+    with pytest.raises(ApiError, match="permission denied"):
+        access.admit(replace(LOCAL_PEER, certificate="CN=other"), {}, "")
+    access.admit(replace(LOCAL_PEER, certificate="CN=web"), {}, "")
+
+
+@pytest.mark.parametrize("header", ["x-forwarded-for", "x-real-ip", "forwarded", "via"])
+def test_proxy_needs_to_name_the_caller(header: str) -> None:
+    access = ApiAccess(KvService(FakeNode()), frozenset([LOOPBACK]), needs_certificate=False)
+    with pytest.raises(ApiError, match="came through a proxy; log in"):
+        access.admit(LOCAL_PEER, {header: OTHER}, "")
+    access.admit_without_rights(LOCAL_PEER, {header: OTHER})
+    access.admit(replace(LOCAL_PEER, certificate="CN=proxy"), {header: OTHER}, "")
+
+
+async def test_account_behind_proxy_is_not_local() -> None:
+    access = access_with(
+        '[[allow]]\nfrom = ["127.0.0.1"]\noperations = ["read"]\n'
+        '[[allow]]\naccounts = ["app"]\noperations = ["read"]\nkeys = ["own"]\n'
+    )
+    token, policy = await log_in(access), access.service.policy
+    assert policy.may_read(access.admit(LOCAL_PEER, {}, token).identity, b"", b"other")
+    identity = access.admit(LOCAL_PEER, {"x-forwarded-for": OTHER}, token).identity
+    assert policy.may_read(identity, b"", b"own")
+    assert not policy.may_read(identity, b"", b"other")
+
+
+async def test_stream_extends_its_token_until_it_expires() -> None:
+    access, clock = access_with('[[allow]]\noperations = ["read"]'), Clock()
+    access.service.authenticator = Authenticator(b"", clock)
+    context = access.admit(LOCAL_PEER, {}, await log_in(access))
+    for _ in range(2):
+        clock.now += TOKEN_SECONDS - 1
+        context.check_token()
+    clock.now += TOKEN_SECONDS
+    with pytest.raises(ApiError, match="invalid auth token") as error:
+        context.check_token()
+    assert error.value.code == GrpcCode.UNAVAILABLE
+    access.admit(LOCAL_PEER, {}, "").check_token()  # no token
 
 
 def test_node_with_unix_socket_serves_only_pages(tmp_path: Path) -> None:
