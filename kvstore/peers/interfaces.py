@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from kvstore._generated import raft
     from kvstore.replica.interfaces import HashedRange
 
-ForwardedCallHandler = Callable[[int, bytes, int], Awaitable[bytes | None]]
+ForwardedCallHandler = Callable[[int, bytes, int], object]
 """A function that executes a call forwarded by another node.
 
 It takes the procedure number, the packed arguments and the remaining time in milliseconds. It
-returns the packed result, or None if it rejects the call."""
+returns a `forwarded_reply`, or a coroutine or `DeferredReply` that yields one."""
 
 
 class NodeInterface(Protocol):

@@ -93,10 +93,10 @@ class FakeReplica:
 
     async def handle_forwarded_call(
         self, procedure: int, arguments: bytes, deadline_ms: int
-    ) -> bytes | None:
+    ) -> raft.forwarded_reply:
         self.calls.append((procedure, arguments, deadline_ms))
         await asyncio.sleep(self.delay)
-        return self.results
+        return raft.forwarded_reply(taken=self.results is not None, results=self.results or b"")
 
 
 class FakeChunkReceiver:
