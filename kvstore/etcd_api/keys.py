@@ -79,7 +79,7 @@ async def _read_pages(request: pb.RangeRequest, context: ApiRequestContext) -> p
         if size > MAX_RESPONSE:
             text = f"kvd: the response has more than {MAX_RESPONSE} bytes; read it in pages, by key"
             raise ApiError(GrpcCode.RESOURCE_EXHAUSTED, text)
-        context.reserve(max(size - reserved, 0))
+        await context.reserve(max(size - reserved, 0))
         reserved = max(size, reserved)
         if not more or 0 < max_items <= len(items):
             break

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
@@ -19,11 +18,10 @@ from kvstore.item import to_int64
 from kvstore.service.in_process_calls import HEADER
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator
+    from collections.abc import AsyncIterator
 
     from kvstore.etcd_api.callers import ApiRequestContext
-
-T = TypeVar("T")
+    from kvstore.etcd_api.streams import ResponseStream
 
 _MIN_TTL: Final = 2
 _MAX_TTL: Final = 9_000_000_000
@@ -33,7 +31,7 @@ MAX_RENEWALS: Final = 128
 """Maximum number of renewals on one stream that have started, but are not answered yet."""
 
 _LEADER_CHECK_INTERVAL: Final = 1.0
-"""Seconds between checks whether an idle stream must end for lack of a leader."""
+"""Seconds between checks whether a stream must end for lack of a leader."""
 
 
 async def grant(request: pb.LeaseGrantRequest, context: ApiRequestContext) -> pb.LeaseGrantResponse:
@@ -62,53 +60,49 @@ async def revoke(
 
 
 async def keep_alive(
-    requests: AsyncGenerator[pb.LeaseKeepAliveRequest, None], context: ApiRequestContext
-) -> AsyncGenerator[pb.LeaseKeepAliveResponse, None]:
-    """Renew leases, and yield the responses in the order of the requests. Raises `ApiError`.
+    requests: AsyncIterator[pb.LeaseKeepAliveRequest],
+    responses: ResponseStream,
+    context: ApiRequestContext,
+) -> None:
+    """Renew leases, and send the responses in the order of the requests. Raises `ApiError`.
 
     A renewal does not wait for those before it, so they share a sync of the log.
     """
-    renewals: asyncio.Queue[asyncio.Task[pb.LeaseKeepAliveResponse] | None] = asyncio.Queue()
     slots = asyncio.Semaphore(MAX_RENEWALS)
+    is_answered = asyncio.Event()  # for the latest request
+    is_answered.set()
 
-    async def start_renewals() -> None:
-        try:
-            async with aclosing(requests):
-                async for request in requests:
-                    await slots.acquire()
-                    renewals.put_nowait(
-                        asyncio.create_task(_renew(request, context.fork(is_repeatable=True)))
-                    )
-        finally:
-            renewals.put_nowait(None)
+    async def answer(
+        request: pb.LeaseKeepAliveRequest, is_due: asyncio.Event, is_answered: asyncio.Event
+    ) -> None:
+        async with context.request.extra_call():
+            response = await _renew(request, context.fork(is_repeatable=True))
+        await is_due.wait()
+        responses.send(response.SerializeToString())
+        is_answered.set()
+        slots.release()
 
-    reader = asyncio.create_task(start_renewals())
+    if context.needs_leader:
+        context.spawn(_fail_without_leader(context))
     try:
-        while renewal := await _next_renewal(renewals, context):
-            yield await renewal
-            slots.release()
-        await reader  # raises the error that has ended the requests
-    finally:
-        _abandon(reader)
-        while not renewals.empty():
-            if renewal := renewals.get_nowait():
-                _abandon(renewal)
+        async for request in requests:
+            context.check_token()
+            await responses.drain()
+            await slots.acquire()
+            is_due, is_answered = is_answered, asyncio.Event()
+            context.spawn(answer(request, is_due, is_answered))
+    except ApiError:
+        await is_answered.wait()  # the error comes after the responses
+        raise
+    await is_answered.wait()
 
 
-async def _next_renewal(renewals: asyncio.Queue[T], context: ApiRequestContext) -> T:
-    """Wait for a renewal. Raises `ApiError` if the client needs a leader, and none is in sight."""
+async def _fail_without_leader(context: ApiRequestContext) -> None:
+    """Raise `ApiError` when no leader is in sight."""
     while True:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_LEADER_CHECK_INTERVAL if context.needs_leader else None):
-                return await renewals.get()
+        await asyncio.sleep(_LEADER_CHECK_INTERVAL)
         if context.service.node.is_leaderless:
             raise error_for_code(kv.KV_NO_QUORUM)
-
-
-def _abandon(task: asyncio.Task[Any]) -> None:
-    """Cancel a task, and keep asyncio from logging its error as never retrieved."""
-    task.cancel()
-    task.add_done_callback(lambda _: task.cancelled() or task.exception())
 
 
 async def _renew(

@@ -47,7 +47,7 @@ _RETRY_DELAY: Final = 0.25
 
 async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockResponse:
     """Wait for a lock. A waiter that disconnects, or gets an error, leaves the queue."""
-    with _errors_as_unknown(), context.cancel_on_disconnect():
+    with _errors_as_unknown():
         lease = request.lease or (await grant(pb.LeaseGrantRequest(TTL=_DEFAULT_TTL), context)).ID
         key = b"%b/%x" % (request.name, lease)
         # Even if the caller disconnects, we must learn whether its key was created.
@@ -56,6 +56,7 @@ async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockRe
         has_waited = False
         try:
             create_revision = _create_revision(await asyncio.shield(joining))
+            context.request.start_long_poll()
             while True:
                 keys, response_header = await _read_queue(key, create_revision, context)
                 if keys == [key]:

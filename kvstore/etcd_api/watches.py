@@ -368,3 +368,11 @@ def _revision(kv_event: kv.kv_event) -> int:
 def _size(kv_event: kv.kv_event) -> int:
     items = (kv_event.item,) if kv_event.previous is None else (kv_event.item, kv_event.previous)
     return items_size(items)
+
+
+async def watch(requests: Any, responses: Any, context: ApiRequestContext) -> None:
+    """Serve a stream of watches."""
+    async with aclosing(WatchStream(context).responses(requests)) as messages:
+        async for message in messages:
+            await responses.write(message.SerializeToString())
+            await responses.drain()

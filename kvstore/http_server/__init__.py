@@ -1,4 +1,5 @@
 """An HTTP/1.1 and HTTP/2 server that passes requests to one handler, and limits its clients.
 
-It does not depend on the store. `messages` defines the handler's request and response types.
+It does not depend on the store. A handler gets a `requests.HttpRequest`, and returns a
+`messages.HttpResponse`.
 """

@@ -2,132 +2,183 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import aclosing, contextmanager
-from typing import TYPE_CHECKING, Final
+from collections import deque
+from typing import TYPE_CHECKING
 
 import h11
 
-from kvstore.http_server import limits
-from kvstore.http_server.connection import ClientConnection, response_headers
-from kvstore.http_server.messages import HttpError, HttpResponse, text_response
+from kvstore.http_server.messages import (
+    INPUT_STEP,
+    MAX_HEAD,
+    OUTPUT_STEP,
+    HttpError,
+    HttpResponse,
+    parse_headers,
+    text_response,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterator
-
-MAX_HEAD: Final = 8192
-"""Maximum size in bytes of a request line and its headers."""
+    from kvstore.http_server.requests import HttpRequest, OpenRequests
 
 
 class Http1:
-    """An HTTP/1.1 connection."""
+    """The `Framing` of HTTP/1.1."""
 
-    def __init__(self, client: ClientConnection) -> None:
-        self._client = client
+    def __init__(self, requests: OpenRequests) -> None:
+        self.is_finished = False
+        self._requests = requests
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD)
+        self._request: HttpRequest | None = None
+        self._output: deque[bytes | memoryview] = deque()
+        self._output_size = 0
+        self._is_last = False
+        """True if no request may follow the current one."""
 
-    async def serve(self, data: bytes) -> None:
-        """Answer requests until either side closes the connection. `data` was already received."""
-        self._http.receive_data(data)
-        idle_timeout = limits.READ_TIMEOUT
-        while await self._exchange(idle_timeout) and not self._client.is_stopping:
-            self._http.start_next_cycle()
-            idle_timeout = limits.IDLE_TIMEOUT
+    # ------------------------------------------------------------------ requests
 
-    async def _exchange(self, idle_timeout: float) -> bool:
-        """Answer the next request, and return whether another one may follow."""
-        client = self._client
+    def parse(self, data: bytearray) -> bool:
+        request = self._request
+        if self.is_finished or not (request is None or self._may_continue(request, data)):
+            return False
         try:
-            head = await self._next_event(idle_timeout)
-            if not isinstance(head, h11.Request):
+            if not self._parse_event(data):
                 return False
-            target = head.target.decode("latin-1")
-            method, headers = head.method.decode(), _request_headers(head)
-            request = client.open_request(method, target, headers, self._read_body())
-            request.cancel_on_disconnect = self._cancel_on_disconnect
-            try:
-                response = await client.handle(request)
-                if self._http.their_state is h11.ERROR:
-                    await self._reject(response)
-                else:
-                    await request.skip()
-                    await self._send(response, is_head=head.method == b"HEAD")
-            finally:
-                client.close_request(request)
+            # Then the handler of a small request need not wait for its body.
+            for _ in "body", "end":
+                if self._http.their_state is h11.SEND_BODY:
+                    self._parse_event(data)
         except h11.RemoteProtocolError as error:
-            await self._reject(text_response(error.error_status_hint, str(error)))
+            self._reject(HttpError(error.error_status_hint, str(error)))
         except HttpError as error:
-            await self._reject(text_response(error.status, str(error)))
-        return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
+            self._reject(error)
+        return True
 
-    async def _next_event(self, idle_timeout: float) -> object:
-        """Return the next part of a request. `idle_timeout` limits the wait for its first data."""
-        while (event := self._http.next_event()) is h11.NEED_DATA:
-            if self._http.they_are_waiting_for_100_continue:
-                continue_response = h11.InformationalResponse(status_code=100, headers=[])
-                await self._client.send(self._http.send(continue_response) or b"")
-            async with asyncio.timeout(idle_timeout):
-                self._http.receive_data(await self._client.reader.read(limits.CHUNK_SIZE))
-            idle_timeout = limits.READ_TIMEOUT
-        return event
+    def _may_continue(self, request: HttpRequest, data: bytearray) -> bool:
+        """Return whether the input can be parsed while `request` is open."""
+        if request.is_complete and request.is_long_poll and data:
+            data.clear()  # only a connection that reads notices when the client leaves
+            self._is_last = True
+        return not request.is_complete and len(request.buffer) < request.window
 
-    async def _read_body(self) -> AsyncGenerator[bytes, None]:
-        try:
-            while isinstance(part := await self._next_event(limits.READ_TIMEOUT), h11.Data):
-                yield bytes(part.data)
-        except h11.RemoteProtocolError as error:
-            raise HttpError(error.error_status_hint, str(error)) from None
+    def _parse_event(self, data: bytearray) -> bool:
+        """Handle the next part of a request. Return False if more data must arrive first."""
+        event = self._http.next_event()
+        if event is h11.NEED_DATA:
+            if not data:
+                return False
+            self._http.receive_data(bytes(data[:INPUT_STEP]))
+            del data[:INPUT_STEP]
+            event = self._http.next_event()
+        if isinstance(event, h11.Request):
+            self._open(event)
+        elif isinstance(event, h11.Data) and self._request is not None:
+            self._request.receive(event.data, is_last=False)
+        elif isinstance(event, h11.EndOfMessage) and self._request is not None:
+            self._request.receive(b"", is_last=True)
+        return True
 
-    async def _reject(self, response: HttpResponse) -> None:
+    def _open(self, head: h11.Request) -> None:
+        if not head.http_version.startswith(b"1."):
+            raise HttpError(505, "use HTTP/1.1; HTTP/2 needs the package ngh2 on the node")
+        headers, size = parse_headers(head.headers)
+        if {"content-length", "transfer-encoding"} <= headers.keys():
+            # A proxy could disagree with this server about the end of the request (RFC 9112 §6.1).
+            raise HttpError(400, "send either Content-Length or Transfer-Encoding")
+        method, target = head.method.decode(), head.target.decode("latin-1")
+        self._request = self._requests.open(0, method, target, headers, size + len(target))
+
+    def _reject(self, error: HttpError) -> None:
         """Answer a request that cannot be read to its end, and close the connection."""
+        self._is_last = self.is_finished = True
         if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-            await self._send(response._replace(headers={"Connection": "close"}))
-            await self._client.linger()
+            self._send_response(text_response(error.status, str(error)))
+        self._requests.close_all()
 
-    async def _send(self, response: HttpResponse, *, is_head: bool = False) -> None:
-        http, body = self._http, response.body
-        headers = response_headers(response)
-        if not isinstance(body, bytes) or self._client.is_stopping:
-            headers["Connection"] = "close"
-        start = h11.Response(status_code=response.status, headers=[*headers.items()])
-        data = http.send(start) or b""
-        if isinstance(body, bytes):
-            if not is_head:
-                data += http.send(h11.Data(data=body)) or b""
+    def end_input(self) -> None:
+        request = self._request
+        if request is None:
+            self.is_finished = True
+        elif request.is_long_poll or (request.is_transferring and not request.is_answered):
+            self.abort(request)
+
+    def acknowledge(self, request: HttpRequest, size: int) -> None:
+        """Do nothing, because `parse` looks at the buffer of the request."""
+
+    def widen(self, request: HttpRequest) -> None:
+        """Do nothing, because `parse` looks at the window of the request."""
+
+    # ------------------------------------------------------------------ responses
+
+    def start_stream(self, request: HttpRequest, content_type: str) -> None:
+        self._is_last = True
+        self._send_head(HttpResponse(content_type, b""), is_stream=True)
+
+    def send(self, request: HttpRequest, data: bytes) -> None:
+        self._send_event(h11.Data(data=data))  # some clients need each part in a chunk of its own
+
+    def respond(self, request: HttpRequest, response: HttpResponse) -> None:
+        self._is_last |= not request.is_complete
+        if request.is_stream:
+            if response.body:
+                self.send(request, response.body)
+            self._send_event(h11.EndOfMessage())
         else:
-            with self._cancel_on_disconnect():
-                async with aclosing(body):
-                    async for part in body:  # some clients need each part in a chunk of its own
-                        await self._client.send(data + (http.send(h11.Data(data=part)) or b""))
-                        data = b""
-        await self._client.send(data + (http.send(h11.EndOfMessage()) or b""))
+            self._send_response(response, has_body=request.method != "HEAD")
 
-    @contextmanager
-    def _cancel_on_disconnect(self) -> Iterator[None]:
-        """Cancel the current task if the client disconnects, and ignore anything it sends."""
-        self._client.is_stopping = True  # its next request may be among the ignored data
-        task = asyncio.current_task()
+    def _send_response(self, response: HttpResponse, *, has_body: bool = True) -> None:
+        self._send_head(response, is_stream=False)
+        if has_body:
+            self._send_event(h11.Data(data=response.body))
+        self._send_event(h11.EndOfMessage())
 
-        def cancel(monitor: asyncio.Task[None]) -> None:
-            if task is not None and not monitor.cancelled():
-                monitor.exception()  # otherwise asyncio would log it as never retrieved
-                task.cancel()
+    def _send_head(self, response: HttpResponse, *, is_stream: bool) -> None:
+        fields = response.fields(is_stream=is_stream)
+        if self._is_last:
+            fields.append((b"connection", b"close"))
+        # Some clients expect the usual spelling, although names are case-insensitive.
+        headers = [(name.title(), value) for name, value in fields]
+        self._send_event(h11.Response(status_code=response.status, headers=headers))
 
-        monitor = asyncio.create_task(self._client.wait_disconnected())
-        monitor.add_done_callback(cancel)
-        try:
-            yield
-        finally:
-            monitor.remove_done_callback(cancel)
-            monitor.cancel()
+    def _send_event(self, event: h11.Event) -> None:
+        for data in self._http.send_with_data_passthrough(event) or ():
+            self._output.append(data)
+            self._output_size += len(data)
 
+    def output(self) -> bytes:
+        http, request = self._http, self._request
+        if request and request.is_transferring and http.they_are_waiting_for_100_continue:
+            self._send_event(h11.InformationalResponse(status_code=100, headers=[]))
+        parts, room = [], OUTPUT_STEP
+        while self._output and room:
+            part = self._output.popleft()
+            if len(part) > room:
+                self._output.appendleft(memoryview(part)[room:])
+                part = part[:room]
+            parts.append(part)
+            room -= len(part)
+        self._output_size -= OUTPUT_STEP - room
+        if request is not None and request.is_answered and not self._output:
+            self._finish(request)
+        return b"".join(parts)
 
-def _request_headers(head: h11.Request) -> dict[str, str]:
-    """Return the headers of a request. Raises `HttpError` if its length is ambiguous."""
-    headers: dict[str, str] = {}
-    for name, value in ((name.decode(), value.decode("latin-1")) for name, value in head.headers):
-        headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    if {"content-length", "transfer-encoding"} <= headers.keys():
-        # A proxy could disagree with this server about the end of the request (RFC 9112 §6.1).
-        raise HttpError(400, "send either Content-Length or Transfer-Encoding")
-    return headers
+    def _finish(self, request: HttpRequest) -> None:
+        """Close a request that has been answered, and go on with the next one."""
+        request.close()
+        self._request = None
+        if self._is_last or not (self._http.our_state is self._http.their_state is h11.DONE):
+            self.is_finished = True
+        else:
+            self._http.start_next_cycle()
+            self._requests.wake()
+
+    def unsent_size(self, request: HttpRequest) -> int:
+        return self._output_size
+
+    def abort(self, request: HttpRequest) -> None:
+        self._output.clear()
+        self.is_finished = True
+        request.close()
+
+    def stop(self, refused_paths: frozenset[str]) -> None:
+        self._is_last = True
+        self.is_finished |= self._request is None

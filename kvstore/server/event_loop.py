@@ -24,9 +24,9 @@ the collector would run every few dozen calls, and take longer the more keys the
 MAX_CONNECTIONS: Final = 4096
 
 RESERVED_DESCRIPTORS: Final = 1280 + 2 * BACKLOG
-"""File descriptors reserved for everything other than RPC clients.
+"""File descriptors reserved for everything other than clients.
 
-They cover the log, snapshots, other members, HTTP clients, and connections about to be rejected:
+They cover the log, snapshots, other members, TLS handshakes, and connections about to be rejected:
 the event loop accepts a listener's whole backlog at once.
 """
 

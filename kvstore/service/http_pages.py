@@ -9,7 +9,8 @@ from kvstore.http_server.messages import HttpError, text_response
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from kvstore.http_server.messages import Handler, HttpRequest, HttpResponse
+    from kvstore.http_server.messages import HttpResponse
+    from kvstore.http_server.requests import Handler, HttpRequest
     from kvstore.service.health import Health, HealthStatus
 
 

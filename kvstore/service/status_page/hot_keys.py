@@ -33,7 +33,7 @@ from rpcgen_py.runtime.context import Identity
 if TYPE_CHECKING:
     from kvstore.engine.engine import Engine
     from kvstore.hotcache.inspector import HotKey
-    from kvstore.http_server.messages import HttpRequest
+    from kvstore.http_server.requests import HttpRequest
     from kvstore.service.kv_service import KvService
     from rpcgen_py.runtime.context import Peer
 

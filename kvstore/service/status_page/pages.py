@@ -20,7 +20,7 @@ from kvstore.service.status_page.overview import Overview, not_serving
 
 if TYPE_CHECKING:
     from kvstore.engine.engine import Engine
-    from kvstore.http_server.messages import HttpRequest
+    from kvstore.http_server.requests import HttpRequest
     from kvstore.service.health import Health
     from kvstore.service.kv_service import KvService
 
@@ -61,7 +61,8 @@ class StatusPages:
         try:
             async with self._update_lock:
                 if monotonic() - self._updated_at > CACHE_SECONDS:
-                    self._numbers = await overview.update()
+                    # It has timeouts, which need a task.
+                    self._numbers = await asyncio.create_task(overview.update())
                     self._updated_at = monotonic()
             names = {
                 "hot_keys": await hot_keys.visible_to(request),

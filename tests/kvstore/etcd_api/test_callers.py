@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from kvstore.etcd_api import grpc_api, json_api
 from kvstore.etcd_api.callers import ApiAccess
 from kvstore.etcd_api.translation import ApiError, GrpcCode
-from kvstore.http_server.messages import BodyMemoryQuota, HttpRequest
 from kvstore.service.accounts import TOKEN_SECONDS, Authenticator
 from kvstore.service.kv_service import KvService
-from kvstore.service.policy import parse_policy
+from kvstore.service.policy import Policy, parse_policy
 from rpcgen_py.runtime.context import Peer
 from tests.kvstore.cluster import fetch
+from tests.kvstore.etcd_api.fake_api import serving_api
 from tests.kvstore.etcd_api.nodes import ApiNode
+from tests.kvstore.etcd_api.test_grpc_api import start_call
+from tests.kvstore.http_server.http2_client import connect_http2
 from tests.kvstore.service.fake_node import FakeNode
 from tests.kvstore.service.test_accounts import ACCOUNTS, Clock
 
@@ -53,29 +53,13 @@ def test_clients_need_access_to_rpc_port(
             access.admit(peer, {}, "")
 
 
-@pytest.mark.parametrize("is_grpc", [True, False], ids=["grpc", "json"])
-async def test_body_of_unknown_client_is_not_read(is_grpc: bool) -> None:
-    async def parts() -> AsyncGenerator[bytes, None]:
-        pytest.fail("the body was read")
-        yield b""
-
-    path = "/etcdserverpb.KV/Range" if is_grpc else "/v3/kv/range"
-    peer = Peer("tcp", OTHER, port=9, local_host=NETWORK)
-    request = HttpRequest(
-        peer,
-        local_port=1,
-        method="POST",
-        target=path,
-        headers={},
-        parts=parts(),
-        memory=BodyMemoryQuota(0),
-    )
-    access = ApiAccess(KvService(FakeNode()), frozenset([LOOPBACK]), needs_certificate=False)
-    response = await (grpc_api if is_grpc else json_api).handle_request(access, request)
-    if is_grpc:
-        assert response.trailers["grpc-status"] == str(int(GrpcCode.PERMISSION_DENIED))
-    else:
-        assert response.status == 403
+async def test_body_of_client_without_rights_is_not_read() -> None:
+    service = KvService(FakeNode(), policy=Policy(rules=()))
+    async with serving_api(service) as server, connect_http2(server.port) as client:
+        _, _, trailers = await client.response(start_call(client, "KV/Range", body=None))
+        assert trailers["grpc-message"] == "etcdserver: user name is empty"
+        status, _, _ = await client.response(client.request("/v3/kv/range", body=None))
+        assert status == "400"
 
 
 def test_certificate_is_required_as_for_rpc() -> None:

@@ -4,25 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing
+from collections.abc import Callable, Iterator
 
 import pytest
 from h2.connection import H2Connection
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
-from kvstore.etcd_api import grpc_api, json_api
-from kvstore.etcd_api.callers import ApiAccess
-from kvstore.http_server import limits, server
-from kvstore.http_server.messages import BodyMemoryQuota, HttpRequest, HttpResponse
 from kvstore.mvcc.command_results import PutDone
 from kvstore.service.kv_service import KvService
 from kvstore.service.watches import Watches
-from rpcgen_py.runtime.context import Peer
+from tests.kvstore.cluster import eventually
+from tests.kvstore.etcd_api.fake_api import serving_api
 from tests.kvstore.etcd_api.nodes import encode
-from tests.kvstore.etcd_api.test_grpc_api import GRPC, frame
-from tests.kvstore.http_server.client import send, serving
+from tests.kvstore.etcd_api.test_grpc_api import GRPC, frame, receive, start_call
+from tests.kvstore.http_server.client import holds_nothing, send
+from tests.kvstore.http_server.http2_client import connect_http2
 from tests.kvstore.service.fake_node import ITEM, FakeNode
 
 SEEDS = 400
@@ -94,21 +91,11 @@ def damage(data: bytes, seed: int) -> Iterator[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("make_requests", [http1, http2])
 async def test_damaged_requests_leave_nothing_behind(
-    make_requests: Callable[[], bytes],
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
+    make_requests: Callable[[], bytes], caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(limits, "READ_TIMEOUT", 0.2)
-    memory = BodyMemoryQuota(1 << 20)
-    monkeypatch.setattr(server, "BodyMemoryQuota", lambda _: memory)
     node = FakeNode()
     node.result = PutDone(revision=7, previous=None)  # returned for every change
     service = KvService(node)
-    access = ApiAccess(service, frozenset(["127.0.0.1"]), needs_certificate=False)
-
-    async def handler(request: HttpRequest) -> HttpResponse:
-        is_grpc = request.headers.get("content-type") == grpc_api.CONTENT_TYPE
-        return await (grpc_api if is_grpc else json_api).handle_request(access, request)
 
     async def send_damaged(port: int, seed: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -125,60 +112,29 @@ async def test_damaged_requests_leave_nothing_behind(
             writer.close()
 
     before = asyncio.all_tasks()
-    async with serving(handler) as port:
+    async with serving_api(service) as server:
+        port = server.port
         for seed in range(0, SEEDS, 20):
             await asyncio.gather(*(send_damaged(port, seed + i) for i in range(20)))
         assert (await send(port, b"GET / HTTP/1.0\r\n\r\n")).startswith(b"HTTP/1.1 404 ")
+        await eventually(lambda: holds_nothing(server))
     if tasks := asyncio.all_tasks() - before:
         _, unfinished_tasks = await asyncio.wait(tasks, timeout=30)
         assert not unfinished_tasks
     assert (service.watches.count, service.requests.under_way) == (0, 0)
-    assert memory.free == 1 << 20
     assert [record.getMessage() for record in caplog.records if record.levelname == "ERROR"] == []
 
 
-async def test_unread_watch_responses_stop_new_watches() -> None:
-    async def creations() -> AsyncGenerator[bytes, None]:
-        yield frame(WATCH) * 1000
-        await asyncio.Event().wait()
-
-    access = ApiAccess(KvService(FakeNode()), frozenset(["127.0.0.1"]), needs_certificate=False)
-    path, memory = "/etcdserverpb.Watch/Watch", BodyMemoryQuota(1 << 20)
-    request = HttpRequest(
-        Peer("tcp", "127.0.0.1", 1), 2379, "POST", path, GRPC, creations(), memory
-    )
-    before = len(asyncio.all_tasks())
-    responses = (await grpc_api.handle_request(access, request)).body
-    assert not isinstance(responses, bytes)
-    async with aclosing(responses):
-        await anext(responses)
-        for _ in range(1000):  # enough turns of the event loop to start every watch
-            await asyncio.sleep(0)
-        assert len(asyncio.all_tasks()) - before < 100
-
-
 async def test_excess_watch_is_cancelled_alone() -> None:
-    async def creations() -> AsyncGenerator[bytes, None]:
-        yield frame(WATCH) * 2
-        await asyncio.Event().wait()
-
     node = FakeNode()
     service = KvService(node)
     service.watches = Watches(node, max_watches=1)
-    access = ApiAccess(service, frozenset(["127.0.0.1"]), needs_certificate=False)
-    path, memory = "/etcdserverpb.Watch/Watch", BodyMemoryQuota(1 << 20)
-    request = HttpRequest(
-        Peer("tcp", "127.0.0.1", 1), 2379, "POST", path, GRPC, creations(), memory
-    )
-    frames = (await grpc_api.handle_request(access, request)).body
-    assert not isinstance(frames, bytes)
-
-    async def next_response() -> pb.WatchResponse:
-        return pb.WatchResponse.FromString((await anext(frames))[5:])  # after flag and length
-
-    async with aclosing(frames):
-        first, second, cancelled = [await next_response() for _ in range(3)]
+    async with serving_api(service) as server, connect_http2(server.port) as client:
+        stream_id = start_call(client, "Watch/Watch", frame(WATCH) * 2)
+        first, second, cancelled = [
+            await receive(client, stream_id, pb.WatchResponse) for _ in range(3)
+        ]
         assert (cancelled.watch_id, cancelled.canceled) == (second.watch_id, True)
         assert "reached its limit of 1;" in cancelled.cancel_reason
         node.change(kv.kv_event(kv.KV_EVENT_PUT, ITEM, None))
-        assert (await next_response()).watch_id == first.watch_id
+        assert (await receive(client, stream_id, pb.WatchResponse)).watch_id == first.watch_id

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from h2.events import WindowUpdated
 
 from kvstore.http_server.messages import MAX_BODY
 from tests.kvstore.etcd_api.nodes import ApiNode
@@ -58,13 +57,6 @@ async def test_compacted_watch_keeps_its_id_until_the_client_cancels_it(node: Ap
 async def test_very_long_request_gets_an_error_of_grpc(node: ApiNode) -> None:
     async with connect_http2(node.http_port) as client:
         stream_id = start_call(client, "KV/Put", body=None)
-        sent = 0
-        while sent <= MAX_BODY:
-            if size := min(client.http.local_flow_control_window(stream_id), 16384):
-                client.http.send_data(stream_id, bytes(size))
-                sent += size
-                client.flush()
-            else:
-                await client.wait_for(WindowUpdated)
+        await client.upload(stream_id, bytes(MAX_BODY + 1), is_last=False)
         status, _, trailers = await client.response(stream_id)
     assert (status, trailers["grpc-message"]) == ("200", "etcdserver: request is too large")

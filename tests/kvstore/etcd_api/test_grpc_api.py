@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import unquote
 
 import pytest
-from h2.events import DataReceived, TrailersReceived
+from h2.events import TrailersReceived
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore.etcd_api.translation import GrpcCode
@@ -43,9 +43,8 @@ def send(client: Http2Client, stream_id: int, message: Any) -> None:
 
 
 async def receive(client: Http2Client, stream_id: int, message_type: type[Any]) -> Any:
-    return message_type.FromString(
-        (await client.wait_for(DataReceived, stream_id)).data[PREFIX_SIZE:]
-    )
+    size = int.from_bytes(await client.read(stream_id, PREFIX_SIZE))
+    return message_type.FromString(await client.read(stream_id, size))
 
 
 async def test_response_has_message_and_status(node: ApiNode) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import http.client
 import json
 from collections.abc import Iterator
@@ -136,10 +137,11 @@ async def test_grpc_waiter_that_gives_up_leaves_queue(
         waiter = client.request("/v3lockpb.Lock/Lock", request, **GRPC)
         assert within(60, lambda: len(queue(port, name)) == 2)
         if closes_connection:
-            client.http.close_connection()
+            client.close()
+            await asyncio.sleep(0)  # the event loop closes the socket
         else:
             client.http.reset_stream(waiter)
-        client.flush()
+            client.flush()
         assert within(60, lambda: queue(port, name) == [key])
     async with connect_http2(port) as client:
         request = frame(pb.UnlockRequest(key=key))

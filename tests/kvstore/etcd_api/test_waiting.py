@@ -5,41 +5,47 @@ from __future__ import annotations
 import asyncio
 import http.client
 import shutil
-from collections.abc import AsyncGenerator, Callable
-from contextlib import closing, nullcontext
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from h2.events import RemoteSettingsChanged, TrailersReceived
+from h2.events import RemoteSettingsChanged
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
 from kvstore.etcd_api import callers, locks, startup
-from kvstore.etcd_api.callers import ApiAccess, ApiRequestContext
+from kvstore.etcd_api.callers import ApiRequestContext
 from kvstore.etcd_api.calls import check_health
 from kvstore.etcd_api.keys import put
-from kvstore.etcd_api.leases import MAX_RENEWALS, keep_alive
+from kvstore.etcd_api.leases import MAX_RENEWALS
 from kvstore.etcd_api.startup import StartupGate
 from kvstore.etcd_api.translation import ApiError
+from kvstore.http_server.requests import HttpRequest
 from kvstore.service.health import Health, RefusingNode
 from kvstore.service.kv_service import KvService
 from rpcgen_py.runtime.context import Identity, Peer
 from tests.kvstore.cluster import eventually, fetch, started, within
+from tests.kvstore.etcd_api.fake_api import access_to, serving_api
 from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode, metric, post
 from tests.kvstore.etcd_api.test_grpc_api import GRPC, frame, receive, send, start_call
 from tests.kvstore.etcd_api.test_locks import Caller, queue
-from tests.kvstore.http_server.http2_client import Http2Client, connect_http2, text
+from tests.kvstore.http_server.client import serving
+from tests.kvstore.http_server.http2_client import Http2Client, connect_http2
 from tests.kvstore.service.fake_node import FakeNode
 from tests.ports import free_ports
 
 PUT = frame(pb.PutRequest(key=b"k"))
+RENEWAL = frame(pb.LeaseKeepAliveRequest(ID=1))
 NO_LEADER = {"grpc-status": "14", "grpc-message": "etcdserver: no leader"}
 
 
 async def trailers(client: Http2Client, stream_id: int) -> dict[str, str]:
-    return text(dict((await client.wait_for(TrailersReceived, stream_id)).headers))
+    _, _, trailers = await client.response(stream_id)
+    return trailers
 
 
 def http_port(cluster: ApiCluster, node: int) -> int:
@@ -94,23 +100,29 @@ async def test_starting_node_answers_once_it_serves(tmp_path: Path) -> None:
 async def test_held_calls_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(startup, "MAX_HELD_CALLS", 1)
     gate = StartupGate(Health())
-    with monkeypatch.context() as patch:
-        patch.setattr(startup, "HOLD_TIMEOUT", 0.0)
-        with pytest.raises(ApiError, match="still starting"):
-            await gate.wait(needs_leader=False)
-    first, second = (asyncio.ensure_future(gate.wait(needs_leader=False)) for _ in range(2))
-    with pytest.raises(ApiError, match="still starting"):
-        await second
-    access = ApiAccess(KvService(FakeNode()), frozenset(), needs_certificate=False)
-    gate.open(access)
-    assert await first is access
+
+    def check(client: Http2Client) -> int:
+        return client.request(
+            "/grpc.health.v1.Health/Check", frame(pb.HealthCheckRequest()), **GRPC
+        )
+
+    async with serving(gate.handle_request) as port, connect_http2(port) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(startup, "HOLD_TIMEOUT", 0.0)
+            assert "still starting" in (await trailers(client, check(client)))["grpc-message"]
+        first, second = check(client), check(client)
+        assert "still starting" in (await trailers(client, second))["grpc-message"]
+        gate.open(access_to(KvService(FakeNode())))
+        assert await trailers(client, first) == {"grpc-status": "0"}
 
 
 # ---------------------------------------------------------------------- a node without a leader
 
 
 def context_for(node: FakeNode) -> ApiRequestContext:
-    return ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
+    context = ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
+    context.request = Mock(HttpRequest)
+    return context
 
 
 async def test_removed_node_is_not_serving() -> None:
@@ -118,11 +130,6 @@ async def test_removed_node_is_not_serving() -> None:
     context = ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
     response = await check_health(pb.HealthCheckRequest(), context)
     assert response.status == pb.HealthCheckResponse.NOT_SERVING
-
-
-async def renewals(count: int) -> AsyncGenerator[pb.LeaseKeepAliveRequest, None]:
-    for _ in range(count):
-        yield pb.LeaseKeepAliveRequest(ID=1)
 
 
 @pytest.mark.parametrize(
@@ -138,16 +145,14 @@ async def test_call_is_repeated_only_if_harmless(
 ) -> None:
     node = FakeNode(leader=None)
     node.error = NodeError(kv.KV_NO_QUORUM, "", executed=executed)
-    context = context_for(node)
-    call: asyncio.Future[Any] = asyncio.ensure_future(
-        anext(keep_alive(renewals(1), context))
-        if is_renewal
-        else put(pb.PutRequest(key=b"k"), context)
-    )
-    await eventually(lambda: node.proposals)
-    node.leader_id, node.error = 1, NodeError(kv.KV_NO_SPACE, "")
-    with pytest.raises(ApiError, match="space exceeded" if is_repeated else "timed out"):
-        await call
+    async with serving_api(KvService(node)) as server, connect_http2(server.port) as client:
+        call = start_call(
+            client, *("Lease/LeaseKeepAlive", RENEWAL) if is_renewal else ("KV/Put", PUT)
+        )
+        await eventually(lambda: node.proposals)
+        node.leader_id, node.error = 1, NodeError(kv.KV_NO_SPACE, "")
+        message = (await trailers(client, call))["grpc-message"]
+    assert ("space exceeded" if is_repeated else "timed out") in message
 
 
 async def test_wait_for_leader_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -161,9 +166,8 @@ async def test_wait_for_leader_is_limited(monkeypatch: pytest.MonkeyPatch) -> No
 
 def start_lock(node: FakeNode) -> asyncio.Task[pb.LockResponse]:
     """Start a call that locks with the key `name/1`."""
-    context = context_for(node)
-    context.cancel_on_disconnect = nullcontext
-    return asyncio.create_task(locks.lock(pb.LockRequest(name=b"name", lease=1), context))
+    request = pb.LockRequest(name=b"name", lease=1)
+    return asyncio.create_task(locks.lock(request, context_for(node)))
 
 
 async def test_abandoned_lock_is_not_repeated_with_next_leader() -> None:
@@ -203,12 +207,13 @@ async def test_renewals_in_flight_are_limited(monkeypatch: pytest.MonkeyPatch) -
     node = FakeNode()
     callbacks: list[Callable[[NodeError], None]] = []
     monkeypatch.setattr(node, "start_change", lambda *arguments: callbacks.append(arguments[3]))
-    response = asyncio.ensure_future(anext(keep_alive(renewals(1000), context_for(node))))
-    await eventually(lambda: len(callbacks) >= MAX_RENEWALS)
-    for callback in callbacks:
-        callback(NodeError(kv.KV_NO_SPACE, ""))
-    with pytest.raises(ApiError, match="space exceeded"):
-        await response
+    async with serving_api(KvService(node)) as server, connect_http2(server.port) as client:
+        call = start_call(client, "Lease/LeaseKeepAlive", RENEWAL * 1000)
+        await eventually(lambda: len(callbacks) >= MAX_RENEWALS)
+        await client.ping()
+        for callback in callbacks:
+            callback(NodeError(kv.KV_NO_SPACE, ""))
+        assert "space exceeded" in (await trailers(client, call))["grpc-message"]
     assert len(callbacks) == MAX_RENEWALS
 
 

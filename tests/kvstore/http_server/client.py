@@ -3,24 +3,59 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import NamedTuple
+from dataclasses import replace
+from typing import Any, NamedTuple, Self
 
-from kvstore.http_server.messages import Handler
+from kvstore.http_server.messages import MAX_BODY
+from kvstore.http_server.requests import Handler
 from kvstore.http_server.server import HttpServer
 from rpcgen_py.runtime.address import parse_address
 from rpcgen_py.runtime.tls.session import TlsContexts
+from rpcgen_py.runtime.transport.limits import Limits
+
+LIMITS = Limits(max_connections=100, max_queued=100, max_record=MAX_BODY, max_buffered=64 << 20)
+
+
+class LoopbackServer(HttpServer):
+    """A server on the loopback interface. `reached` counts the limits that it has reached."""
+
+    port: int
+
+    def __init__(self, handler: Handler, max_calls: int = 1000, **limits: Any) -> None:
+        self.reached: Counter[str] = Counter()
+        super().__init__(
+            handler, replace(LIMITS, **limits), max_calls, lambda name: self.reached.update([name])
+        )
+
+    async def __aenter__(self) -> Self:
+        self.port = (await self.listen(parse_address("tcp://localhost:0"))).port
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
 
 
 @asynccontextmanager
-async def serving(handler: Handler, tls: TlsContexts | None = None) -> AsyncIterator[int]:
+async def serving(
+    handler: Handler, tls: TlsContexts | None = None, **limits: Any
+) -> AsyncIterator[int]:
     """Yield the port of a server on the loopback interface."""
-    server = HttpServer(handler)
+    server = LoopbackServer(handler, **limits)
     try:
         yield (await server.listen(parse_address("tcp://localhost:0"), tls)).port
     finally:
         await server.stop()
+
+
+def holds_nothing(server: HttpServer) -> bool:
+    """Return whether a server has no connections, jobs or calls, and has charged no memory."""
+    quotas = server.quotas
+    sizes = [quota._total for quota in (quotas.requests, quotas.responses, quotas.strangers)]  # noqa: SLF001
+    calls = quotas._call_count, quotas._call_size  # noqa: SLF001
+    return not any((quotas.idle, quotas.busy, quotas.job_count, *calls, *sizes))
 
 
 class Response(NamedTuple):

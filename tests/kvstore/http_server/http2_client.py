@@ -4,11 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 from h2.connection import H2Connection
-from h2.events import DataReceived, Event, ResponseReceived, StreamEnded, TrailersReceived
+from h2.events import (
+    DataReceived,
+    Event,
+    PingAckReceived,
+    ResponseReceived,
+    StreamEnded,
+    TrailersReceived,
+)
+from h2.exceptions import StreamClosedError
 
 E = TypeVar("E", bound=Event)
 
@@ -20,6 +28,7 @@ class Http2Client:
         self.http = H2Connection()
         self.events: list[Event] = []
         self._reader, self._writer = reader, writer
+        self._unread: dict[int, bytes] = {}
         self.http.initiate_connection()
 
     def request(
@@ -47,10 +56,14 @@ class Http2Client:
                 }:
                     self.events.remove(event)
                     return event
-            data = await self._reader.read(1 << 16)
-            assert data, f"the server closed the connection before {event_type.__name__}"
-            self.events += self.http.receive_data(data)
-            self.flush()
+            await self._receive()
+
+    async def _receive(self) -> None:
+        data = await self._reader.read(1 << 16)
+        if not data:
+            raise ConnectionError("the server has closed the connection")
+        self.events += self.http.receive_data(data)
+        self.flush()
 
     async def response(self, stream_id: int) -> tuple[str, bytes, dict[str, str]]:
         """Return the status, the body and the trailers of a response."""
@@ -59,12 +72,48 @@ class Http2Client:
         events = [event for event in self.events if getattr(event, "stream_id", 0) == stream_id]
         body = b"".join(event.data for event in events if isinstance(event, DataReceived))
         trailers = [dict(event.headers) for event in events if isinstance(event, TrailersReceived)]
-        return text(headers)[":status"], body, text(*trailers)
+        only_trailers = {name: value for name, value in headers.items() if b"grpc-" in name}
+        return text(headers)[":status"], body, text(only_trailers, *trailers)
+
+    async def read(self, stream_id: int, size: int) -> bytes:
+        """Return the next `size` bytes of a response, and let the server send as many more."""
+        data = self._unread.pop(stream_id, b"")
+        while len(data) < size:
+            part = await self.wait_for(DataReceived, stream_id)
+            self.http.acknowledge_received_data(part.flow_controlled_length, stream_id)
+            self.flush()
+            data += part.data
+        self._unread[stream_id] = data[size:]
+        return data[:size]
+
+    async def upload(self, stream_id: int, data: bytes, *, is_last: bool = True) -> None:
+        """Send a long part of a body as the windows allow, until the server resets the stream."""
+        unsent = memoryview(data)
+        with suppress(StreamClosedError):
+            while unsent:
+                size = min(self.http.local_flow_control_window(stream_id), 16384, len(unsent))
+                self.http.send_data(
+                    stream_id, bytes(unsent[:size]), is_last and size == len(unsent)
+                )
+                unsent = unsent[size:]
+                self.flush()
+                if not size:
+                    await self._receive()
+
+    async def ping(self) -> None:
+        """Wait until the server has parsed everything that was sent."""
+        self.http.ping(b"arrived?")
+        self.flush()
+        await self.wait_for(PingAckReceived)
+
+    def close(self) -> None:
+        self._writer.close()
 
     async def wait_closed(self) -> None:
         """Wait until the server closes the connection."""
-        while await self._reader.read(1 << 16):
-            pass
+        with suppress(ConnectionError):
+            while await self._reader.read(1 << 16):
+                pass
 
 
 def text(*headers: dict[Any, Any]) -> dict[str, str]:

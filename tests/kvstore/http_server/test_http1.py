@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+import ssl
+from contextlib import closing
+from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
-from kvstore.http_server import limits, messages, server
-from kvstore.http_server.messages import HttpError, HttpRequest, HttpResponse
-from rpcgen_py.runtime.address import parse_address
+from kvstore.http_server import server
+from kvstore.http_server.messages import HttpError, HttpResponse
+from kvstore.http_server.requests import HttpRequest
 from rpcgen_py.runtime.tls.session import TlsContexts
 from tests.certificates import authority
-from tests.kvstore.http_server.client import exchange, send, serving
+from tests.kvstore.http_server.client import LoopbackServer, exchange, send, serving
+from tests.kvstore.http_server.handlers import Endless, Gate, echo
 
 HOST = b"Host: x\r\n"
-
-
-async def echo(request: HttpRequest) -> HttpResponse:
-    """Return the method, path and body of a request."""
-    body = bytes(await request.read())
-    return HttpResponse("text/plain", f"{request.method} {request.path} ".encode() + body)
 
 
 async def status_of(port: int, request: bytes) -> bytes:
@@ -92,27 +89,28 @@ async def test_client_can_expect_100_continue() -> None:
         writer.close()
 
 
-async def test_stream_sends_chunks_until_client_disconnects() -> None:
-    has_ended = asyncio.Event()
-
-    async def parts() -> AsyncGenerator[bytes, None]:
-        try:
-            yield b"one"
-            yield b"two"
-            await asyncio.Event().wait()
-        finally:
-            has_ended.set()
-
-    async def handler(_: HttpRequest) -> HttpResponse:
-        return HttpResponse("text/plain", parts())
-
-    async with serving(handler) as port:
+@pytest.mark.parametrize("junk", [b"", bytes(200_000)], ids=["silent", "talkative"])
+async def test_stream_sends_chunks_until_client_disconnects(junk: bytes) -> None:
+    stream = Endless(b"one", b"two")
+    async with serving(stream.handle) as port:
         reader, writer = await asyncio.open_connection("localhost", port)
-        writer.write(b"POST / HTTP/1.1\r\n" + HOST + b"\r\n")
+        writer.write(b"POST / HTTP/1.1\r\n" + HOST + b"\r\n" + junk)
         assert (await reader.readuntil(b"two\r\n")).endswith(b"\r\n\r\n3\r\none\r\n3\r\ntwo\r\n")
-        assert not has_ended.is_set()
+        assert not stream.has_ended.is_set()
         writer.close()
-        await has_ended.wait()
+        await stream.has_ended.wait()
+
+
+async def test_client_that_stops_sending_gets_its_responses() -> None:
+    gate = Gate()
+    async with serving(gate.handle) as port:
+        reader, writer = await asyncio.open_connection("localhost", port)
+        writer.write((b"GET /wait HTTP/1.1\r\n" + HOST + b"\r\n") * 2)
+        writer.write_eof()
+        await gate.wait_for(1)
+        gate.open()
+        assert (await reader.read()).count(b"HTTP/1.1 200 ") == 2
+        writer.close()
 
 
 async def test_handler_failure_is_logged(
@@ -126,110 +124,68 @@ async def test_handler_failure_is_logged(
     assert "GET / from tcp " in caplog.text
 
 
+@pytest.mark.parametrize(
+    "start",
+    [b"", b"GET /", b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 9\r\n\r\n", b"\x16\x03\x01"],
+    ids=["nothing", "head", "body", "handshake"],
+)
+async def test_silent_connections_are_closed(start: bytes) -> None:
+    tls = TlsContexts(authority().server, server_side=True) if start.startswith(b"\x16") else None
+    async with serving(
+        echo, tls, idle_timeout=0.1, send_timeout=0.1, handshake_timeout=0.1
+    ) as port:
+        assert await send(port, start) == b""
+
+
+async def test_trickle_of_bytes_is_no_progress() -> None:
+    async with serving(echo, send_timeout=0.1) as port:
+        reader, writer = await asyncio.open_connection("localhost", port)
+        writer.write(b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 99999\r\n\r\n")
+        while not reader.at_eof():
+            writer.write(b"x")
+            await asyncio.sleep(0.01)
+        writer.close()
+
+
 @pytest.mark.parametrize("encrypted", [False, True])
-async def test_silent_connections_are_closed(
-    monkeypatch: pytest.MonkeyPatch, encrypted: bool
-) -> None:
-    """Stall in the middle of a request or, with TLS, of the handshake."""
-    monkeypatch.setattr(limits, "READ_TIMEOUT", 0.3)
-    tls = TlsContexts(authority().server, server_side=True) if encrypted else None
-    start = b"\x16\x03\x01" if encrypted else b"GET /"
-    async with serving(echo, tls) as port:
-        idle = [asyncio.ensure_future(send(port, start)) for _ in range(3)]
-        assert await asyncio.gather(*idle) == [b"", b"", b""]
-
-
-async def test_full_server_closes_idle_connections(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(server, "MAX_CONNECTIONS", 3)
-    release = asyncio.Event()
-
-    async def handler(request: HttpRequest) -> HttpResponse:
-        if request.path == "/wait":
-            await release.wait()
-        return await echo(request)
-
-    async with serving(handler) as port:
-        pending = asyncio.ensure_future(exchange(port, "GET /wait HTTP/1.1", "Connection: close"))
-        idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(4)]
-        assert (await exchange(port, "GET / HTTP/1.1", "Connection: close")).status == 200
-        # The limit is three connections and one is busy, so the oldest idle ones were evicted.
-        for reader, _ in idle[:2]:
-            assert await asyncio.wait_for(reader.read(), limits.READ_TIMEOUT / 2) == b""
-        release.set()
-        assert (await pending).status == 200
-        for _, writer in idle:
-            writer.close()
-
-
-async def test_full_server_closes_unfinished_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "MAX_CONNECTIONS", 3)
-    start = b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 9\r\n\r\n"
-    async with serving(echo) as port:
-        unfinished = [asyncio.ensure_future(send(port, start)) for _ in range(3)]
-        await asyncio.sleep(0.1)  # until all three have connected
-        assert (await exchange(port, "GET / HTTP/1.1", "Connection: close")).status == 200
-        assert await unfinished[0] == b""
-        await asyncio.gather(*unfinished)
-
-
-async def test_rejected_request_needs_no_body_memory(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_early_response_survives_rest_of_body(encrypted: bool) -> None:
     async def handler(_: HttpRequest) -> HttpResponse:
         raise HttpError(403, "no")
 
-    monkeypatch.setattr(server, "MAX_BODIES", 1000)
-    async with serving(handler) as port:
-        head = "POST / HTTP/1.1", "Connection: close"
-        assert (await exchange(port, *head, body=bytes(2000))).status == 403
+    tls = TlsContexts(authority().server, server_side=True) if encrypted else None
+    context = ssl.create_default_context(cafile=authority().server.ca) if encrypted else None
+
+    def post(port: int) -> int:
+        with closing(
+            HTTPSConnection("localhost", port, context=context)
+            if encrypted
+            else HTTPConnection("localhost", port)
+        ) as connection:
+            connection.request("POST", "/", bytes(5 << 20))
+            with connection.getresponse() as response:
+                return response.status
+
+    if context is not None:
+        context.load_cert_chain(str(authority().server.cert), authority().server.key)
+    async with serving(handler, tls) as port:
+        assert await asyncio.to_thread(post, port) == 403
 
 
-async def test_memory_for_bodies_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "MAX_BODIES", 1000)
+async def test_server_without_http2_rejects_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "HAS_HTTP2", False)
     async with serving(echo) as port:
-        for size, status in ((900, 200), (1100, 503), (900, 200)):
-            head = "POST / HTTP/1.1", "Connection: close"
-            assert (await exchange(port, *head, body=bytes(size))).status == status
-
-
-async def test_memory_for_long_responses_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(messages, "MAX_RESPONSES", 1000)
-    handler_started, release = asyncio.Event(), asyncio.Event()
-
-    async def handler(request: HttpRequest) -> HttpResponse:
-        request.reserve(900)
-        handler_started.set()
-        await release.wait()
-        return await echo(request)
-
-    async with serving(handler) as port:
-        head = "GET / HTTP/1.1", "Connection: close"
-        first = asyncio.ensure_future(exchange(port, *head))
-        await handler_started.wait()
-        assert (await exchange(port, *head)).status == 503
-        release.set()
-        assert (await first).status == 200
-        assert (await exchange(port, *head)).status == 200
+        assert (await status_of(port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")).startswith(b"505")
 
 
 async def test_stopping_server_finishes_current_request() -> None:
-    handler_started, release = asyncio.Event(), asyncio.Event()
-
-    async def handler(request: HttpRequest) -> HttpResponse:
-        handler_started.set()
-        await release.wait()
-        return await echo(request)
-
-    http = server.HttpServer(handler)
-    port = (await http.listen(parse_address("tcp://localhost:0"))).port
-    reader, idle = await asyncio.open_connection("127.0.0.1", port)
-    response = asyncio.ensure_future(exchange(port, "GET / HTTP/1.1"))
-    await handler_started.wait()
-    stopping = asyncio.ensure_future(http.stop(grace=30))
-    assert await reader.read() == b""
-    release.set()
-    assert "Connection: close" in (await response).head
-    await stopping
-    idle.close()
+    gate = Gate()
+    async with LoopbackServer(gate.handle) as http:
+        reader, idle = await asyncio.open_connection("127.0.0.1", http.port)
+        response = asyncio.ensure_future(exchange(http.port, "GET /wait HTTP/1.1"))
+        await gate.wait_for(1)
+        stopping = asyncio.ensure_future(http.stop(grace=30))
+        assert await reader.read() == b""
+        gate.open()
+        assert "Connection: close" in (await response).head
+        await stopping
+        idle.close()

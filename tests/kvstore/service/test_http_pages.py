@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvstore.http_server.messages import HttpRequest, HttpResponse
+from kvstore.http_server.messages import HttpResponse
+from kvstore.http_server.requests import HttpRequest
 from kvstore.service.health import Health
 from kvstore.service.http_pages import HttpPages
 from kvstore.service.kv_service import KvService

@@ -20,7 +20,6 @@ import pytest
 from kvstore._generated import kv
 from kvstore.engine.errors import no_quorum_error
 from kvstore.engine.results import MemberView
-from kvstore.http_server.server import HttpServer
 from kvstore.mvcc.command_results import PutDone
 from kvstore.service import recent_changes
 from kvstore.service.health import Health
@@ -37,6 +36,7 @@ from rpcgen_py.runtime.tls.session import TlsContexts
 from tests.certificates import authority
 from tests.kvstore.changes import put_op
 from tests.kvstore.client.shared_keys import SharedKeys
+from tests.kvstore.http_server.client import LoopbackServer
 from tests.kvstore.service.fake_node import FakeNode, call_service
 
 NOBODY = 65534
@@ -66,7 +66,7 @@ async def serving(
             await call_service(service, "KV_PUT", put=put_op(key.encode()))
         service.policy = policy or service.policy
     site = HttpPages(health, {"/": pages.page, "/status.json": pages.data})
-    http = HttpServer(site.handle)
+    http = LoopbackServer(site.handle)
     try:
         yield (await http.listen(parse_address("tcp://127.0.0.1:0"), tls)).port
     finally:
