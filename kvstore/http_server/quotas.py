@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.asyncio_handlers import SMALL_CALL
@@ -28,12 +28,16 @@ log = rate_limited_logger(__name__)
 MAX_LARGE_REQUESTS: Final = 4
 """Maximum number of requests on one connection that receive or build a large body at a time."""
 
-RESERVED_CONNECTIONS: Final = 128
-"""Connections that a full server keeps for new clients and health checks.
+STRANGER_DIVISOR: Final = 4
+"""The memory quota of strangers is smaller than the others by this factor."""
 
-It evicts a connection with calls only if fewer have none. Otherwise, in a flood of connections,
-each new one would evict the one before it.
+RESERVED_CONNECTIONS: Final = 128
+"""Connections that a full server leaves to strangers: new clients and health checks.
+
+Otherwise each new connection would evict the one before it.
 """
+
+_Group: TypeAlias = "dict[ConnectionShare, None]"
 
 
 class ServerQuotas:
@@ -45,16 +49,17 @@ class ServerQuotas:
         self.limits = limits
         self.on_limit = on_limit
         self.turns = TurnScheduler(asyncio.get_running_loop())
-        self.requests = MemoryQuota[ConnectionShare](limits.max_buffered)
+        self.request_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
         """The memory of open requests, except for calls in progress."""
-        self.responses = MemoryQuota[ConnectionShare](limits.max_buffered)
+        self.response_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
         """The memory of responses that are being built, or have not been sent."""
-        self.strangers = MemoryQuota[ConnectionShare](limits.max_buffered // 4)
+        self.stranger_memory = MemoryQuota[ConnectionShare](limits.max_buffered // STRANGER_DIVISOR)
         """The memory of the requests and responses of strangers."""
-        self.idle: dict[ConnectionShare, None] = {}
-        """The connections without calls, starting with the one that has been idle longest."""
-        self.busy: dict[ConnectionShare, None] = {}
-        """The connections with calls, which may be long polls."""
+        # Each connection is in one of these groups, behind those that have been in it for longer.
+        self.strangers: _Group = {}
+        self.idle: _Group = {}
+        self.busy: _Group = {}
+        """The connections with admitted requests, which may be long polls."""
         self.job_count = 0
         self._max_calls = max_calls
         self._call_count = self._call_size = 0
@@ -80,10 +85,12 @@ class ServerQuotas:
 
     def make_room(self) -> None:
         """Close a connection if there is no room for another one."""
+        strangers, idle, busy = self.strangers, self.idle, self.busy
         max_connections = self.limits.max_connections
-        if len(self.idle) + len(self.busy) >= max_connections:
-            has_spare = len(self.idle) > min(RESERVED_CONNECTIONS, max_connections // 4)
-            next(iter(self.idle if has_spare or not self.busy else self.busy)).evict("connections")
+        if len(strangers) + len(idle) + len(busy) >= max_connections:
+            has_spare = len(strangers) > min(RESERVED_CONNECTIONS, max_connections // 4)
+            group = strangers if has_spare else idle or busy or strangers
+            next(iter(group)).evict("connections")
 
     def count_calls(self, count: int, size: int) -> None:
         """Add calls in progress and their bytes, or remove them if the numbers are negative."""
@@ -129,14 +136,14 @@ class ConnectionShare:
         self._is_charged = False
         self._is_closed = False
         quotas.make_room()
-        quotas.idle[self] = None
+        self._group = quotas.strangers
+        self._group[self] = None
 
     def close(self) -> None:
         """Give back the connection and its memory. Its calls count until they end."""
         self.charge(0, 0)
         self._is_closed = True
-        self.quotas.idle.pop(self, None)
-        self.quotas.busy.pop(self, None)
+        self._group.pop(self, None)
 
     def evict(self, limit: LimitName) -> None:
         """Close the connection, because the server has reached a limit."""
@@ -152,16 +159,17 @@ class ConnectionShare:
         """
         if self.is_stranger:
             size = 0 if self._is_closed else request_size + response_size
-            if largest := self.quotas.strangers.update(self, size):
+            if largest := self.quotas.stranger_memory.update(self, size):
                 largest.evict("incomplete_call_bytes")
             return
         is_large = request_size > SMALL_CALL or response_size > SMALL_CALL
         if (is_large or self._is_charged) and not self._is_closed:
             self._is_charged = is_large
-            if largest := self.quotas.requests.update(self, max(request_size - SMALL_CALL, 0)):
+            size = max(request_size - SMALL_CALL, 0)
+            if largest := self.quotas.request_memory.update(self, size):
                 largest.evict("incomplete_call_bytes")
             size = 0 if self._is_closed else max(response_size - SMALL_CALL, 0)
-            if largest := self.quotas.responses.update(self, size):
+            if largest := self.quotas.response_memory.update(self, size):
                 largest.evict("unread_reply_bytes")
 
     def count_callers(self, count: int) -> None:
@@ -169,12 +177,11 @@ class ConnectionShare:
         if self.is_stranger:
             self.charge(0, 0)
             self.is_stranger = False
-        was_busy = bool(self._caller_count)
         self._caller_count += count
-        if was_busy != bool(self._caller_count) and not self._is_closed:
-            idle, busy = self.quotas.idle, self.quotas.busy
-            old_group, new_group = (busy, idle) if was_busy else (idle, busy)
-            new_group[self] = old_group.pop(self)
+        group = self.quotas.busy if self._caller_count else self.quotas.idle
+        if group is not self._group and not self._is_closed:
+            group[self] = self._group.pop(self)
+            self._group = group
 
     def try_start_call(self, size: int) -> bool:
         """Count a call in progress and return True, if there is room for it now."""

@@ -223,7 +223,8 @@ async def test_flood_of_connections_evicts_no_caller() -> None:
         AsyncExitStack() as stack,
     ):
         callers = [await stack.enter_async_context(connect_http2(server.port)) for _ in range(5)]
-        for caller in callers:
+        assert await is_served(callers[0])  # it is idle afterwards
+        for caller in callers[1:]:
             await caller.read(caller.request("/"), 3)
         for _ in range(20):
             stranger = await stack.enter_async_context(connect_http2(server.port))
@@ -231,7 +232,8 @@ async def test_flood_of_connections_evicts_no_caller() -> None:
             await stranger.ping()
         assert await probe(server.port) == 200
         assert server.reached == {"connections": 18}
-        assert not stream.has_ended.is_set()
+        for caller in callers:
+            assert await is_served(caller)
 
 
 async def test_callers_leave_room_for_a_probe() -> None:
