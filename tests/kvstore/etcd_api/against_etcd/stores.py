@@ -36,7 +36,7 @@ def find_etcd() -> str | None:
     return path if version >= (3, 5) else None
 
 
-def _directory_in_memory() -> tempfile.TemporaryDirectory[str]:
+def directory_in_memory() -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(prefix="against-etcd-", dir="/dev/shm")
 
 
@@ -44,7 +44,7 @@ def _directory_in_memory() -> tempfile.TemporaryDirectory[str]:
 def new_etcd(executable: str) -> Iterator[str]:
     """Run etcd, and yield its endpoint."""
     with (
-        _directory_in_memory() as directory,
+        directory_in_memory() as directory,
         EtcdCluster(Path(directory), *_ETCD_FLAGS, executable=executable) as etcd,
     ):
         yield etcd.endpoints[0]
@@ -53,7 +53,7 @@ def new_etcd(executable: str) -> Iterator[str]:
 @contextmanager
 def new_kvd(mutant: str | None) -> Iterator[str]:
     """Run kvd or one of its mutants, and yield its endpoint."""
-    with _directory_in_memory() as directory:
+    with directory_in_memory() as directory:
         node = ApiNode(Path(directory))
         if mutant:
             node.program = [FORKED_PYTHON, "-m", f"{__package__}.mutants", mutant]
