@@ -9,12 +9,15 @@ import pytest
 
 from kvstore._generated import kv
 from kvstore.config import MAX_WATCHES, NodeConfig
+from kvstore.http_server import http2, messages, quotas, requests
 from kvstore.limits import Limit
 from kvstore.mvcc import command_results
 from kvstore.replica.options import ReplicaOptions
-from kvstore.server import event_loop, rpc_server
+from kvstore.server import event_loop, http_listener, rpc_server
 from kvstore.service import forwarding
 from kvstore.service.watch_quota import CALLER_SHARE
+from rpcgen_py.runtime.transport.limits import Limits
+from rpcgen_py.runtime.transport.sockets import MIN_PROGRESS
 from tests.kvstore.limits.page import ROWS, SECTION, documented, numbers_in
 
 CONFIG, OPTIONS = NodeConfig(node_id=1, data_dir=Path()), ReplicaOptions(node=1)
@@ -60,11 +63,11 @@ LIMITS: dict[str, tuple[object, ...]] = {
     "a call without a deadline": ("test_call_without_a_deadline_ends", CONFIG.default_deadline),
     "any call": ("test_longer_deadline_is_shortened", CONFIG.max_deadline),
 }
-"""For each row about RPC: the test that reaches the limit, and its numbers in the code."""
+"""For each row: the test that reaches the limit, and its numbers in the code."""
 
 
 def test_each_row_has_a_test() -> None:
-    assert {name.strip("`") for name in ROWS} - {"HTTP connections"} == LIMITS.keys()
+    assert {name.strip("`") for name in ROWS} == LIMITS.keys()
     sources = "".join(
         file.read_text("utf-8") for file in Path(__file__).parents[1].rglob("test_*.py")
     )
@@ -74,6 +77,22 @@ def test_each_row_has_a_test() -> None:
 @pytest.mark.parametrize("name", LIMITS)
 def test_row_has_the_numbers_of_the_code(name: str) -> None:
     assert documented(name) == LIMITS[name][1:]
+
+
+def test_http_port_has_the_numbers_of_the_code() -> None:
+    (text,) = re.findall(r"In addition:\n(.*?)\n\n\[", SECTION, re.DOTALL)
+    limits = Limits(max_connections=1, max_queued=1, max_record=1, max_buffered=1)
+    assert numbers_in(text) == (
+        http2.MAX_STREAMS,
+        messages.MAX_HEAD,
+        messages.MAX_BODY,
+        http_listener.IDLE_TIMEOUT,
+        MIN_PROGRESS,
+        limits.send_timeout,
+        requests.MAX_BACKLOG,
+        rpc_server.MAX_BYTES // quotas.STRANGER_DIVISOR,
+        quotas.RESERVED_CONNECTIONS,
+    )
 
 
 def test_history_has_the_numbers_of_the_code() -> None:
