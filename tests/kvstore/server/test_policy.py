@@ -216,12 +216,17 @@ def test_policy_commands(node: Kvd, file: Path, tmp_path: Path) -> None:
 
 
 def test_password_is_hashed_and_stays_out_of_logs(node: Kvd, file: Path) -> None:
-    for sent in (b"", b"\n"):
+    for sent, problem in [
+        (b"", b"empty"),
+        (b"\n", b"empty"),
+        (b"7 chars\n", b"too short; use 8 to 1024"),
+        (b"x" * 1025, b"too long"),
+    ]:
         result = kvctl("policy", "password", stdin=sent)
         assert (result.returncode, result.stdout) == (2, b"")
-        assert b"the password is empty" in result.stderr
-    hashed = kvctl("policy", "password", stdin=b"secret\n").stdout.decode().strip()
-    other = json.loads(kvctl("policy", "password", "-o", "json", stdin=b"secret").stdout)
+        assert b"the password is " + problem in result.stderr
+    hashed = kvctl("policy", "password", stdin=b"a secret\n").stdout.decode().strip()
+    other = json.loads(kvctl("policy", "password", "-o", "json", stdin=b"a secret").stdout)
     assert other["password"] != hashed  # each hash has its own salt
     account = f'[[account]]\nname = "app"\npassword = "{hashed}"\n'
     file.write_text(account + APP.replace("prefixes", 'accounts = ["app"]\nprefixes'))
