@@ -3,9 +3,9 @@
  *
  * Over a Unix socket, the node accepts calls of its own user and of root. Over TCP, first prove
  * that you have the cluster key: call ADMIN_CHALLENGE, and then ADMIN_PROVE. Before that, all
- * other calls on the connection but ADMIN_WHOAMI and ADMIN_CHANGES fail with AUTH_TOOWEAK. Then you
- * may also read and write all keys on this connection, whatever the policy says. Results have the
- * same form as in kv.x.
+ * other calls on the connection but ADMIN_WHOAMI, ADMIN_CHANGES and ADMIN_LOGIN fail with
+ * AUTH_TOOWEAK. Then you may also read and write all keys on this connection, whatever the policy
+ * says. Results have the same form as in kv.x.
  */
 
 #ifdef RPC_HDR
@@ -21,6 +21,9 @@ const ADMIN_CHUNK_MAX = 1048576;
 
 /* Longest policy, in bytes. */
 const ADMIN_POLICY_MAX = 1048576;
+
+/* Longest name or password of a login, in bytes. */
+const ADMIN_LOGIN_MAX = 4096;
 
 /* ------------------------------------------------------------------------------- proof */
 
@@ -216,7 +219,7 @@ struct admin_caller {
     unsigned int groups<KV_NODES_MAX>;
     /* The kernel has named the user and the group. Otherwise the caller only claims to be them. */
     bool verified;
-    /* Proven by a Kerberos ticket. */
+    /* Proven by a Kerberos ticket, or the name of an account. */
     string principal<KV_TEXT_MAX>;
     /* Subject of the certificate. */
     string certificate<KV_TEXT_MAX>;
@@ -234,6 +237,13 @@ default:
 struct admin_whoami_reply {
     kv_reply_header header;
     admin_whoami_result result;
+};
+
+struct admin_login_args {
+    kv_request_header header;
+    /* An account of the policy. */
+    string name<ADMIN_LOGIN_MAX>;
+    string password<ADMIN_LOGIN_MAX>;
 };
 
 /* ------------------------------------------------------------------------------- changes */
@@ -318,5 +328,12 @@ program ADMIN_PROGRAM {
         /* Return who changes which keys of those that you may read. Everyone may ask, also without
            the cluster key. */
         admin_changes_reply ADMIN_CHANGES(admin_call) = 13;
+
+        /* Log in, and return how the node now sees the caller. All later calls on this connection,
+           also those of kv.x, have the rights of the account, unless they have a Kerberos ticket.
+           If its password changes, the node closes the connection. Fails with KV_DENIED for a wrong
+           name or password, and unless the connection has TLS or stays on the node's host. Fails
+           with KV_BUSY if too many logins are waiting. */
+        admin_whoami_reply ADMIN_LOGIN(admin_login_args) = 14;
     } = 1;
 } = 0x31230012;

@@ -12,6 +12,7 @@ import socket
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from kvstore._generated import admin
 from kvstore.server.workers.channel import OpenRelay
 from rpcgen_py.runtime.context import Identity
 from rpcgen_py.runtime.precomputed_headers import MARK_SIZE
@@ -38,6 +39,8 @@ _PROCEDURE: Final = null_procedure(program=0, version=0)
 """A placeholder procedure for all forwarded calls, because a worker does not decode them."""
 _MIN_CALL_BYTES: Final = 12
 """Size of the transaction id, the kind of message and the RPC version."""
+
+_ADMIN_PROGRAM: Final = admin.ADMIN_V1.program.to_bytes(4)
 
 
 class _ForwardedCall(Call):
@@ -104,6 +107,8 @@ class Relays:
                 log.error("cannot connect to the node: %s", error)  # noqa: TRY400 (no traceback needed)
                 connection.drop()
                 return None
+        if data.startswith(_ADMIN_PROGRAM, start + _MIN_CALL_BYTES):
+            relay.may_have_login = True
         record = (LAST | end - start).to_bytes(MARK_SIZE) + data[start:end]
         xid, anonymous = data[start : start + 4], Identity(0, connection.peer)
         # The last 0 is the length limit for results, which are not encoded here.
@@ -131,6 +136,8 @@ class Relay(asyncio.Protocol):
         self._parser = RecordParser()
         self.has_stopped = False
         """True once the caller has disconnected. Calls that are still queued use a new relay."""
+        self.may_have_login = False
+        """True if the caller may have logged in, or proved that it has the cluster key."""
         loop = asyncio.get_running_loop()
         worker_end.setblocking(False)
         self._opening = loop.create_task(loop.connect_accepted_socket(lambda: self, worker_end))
@@ -195,14 +202,14 @@ class Relay(asyncio.Protocol):
             self.end()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Drop the caller's connection if calls are pending.
+        """Drop the caller's connection if calls are pending, or if it may have logged in.
 
-        Only the caller can find out whether these calls were executed.
+        Only the caller can find out whether these calls were executed, or log in again.
         """
         self._relays.open_relays.discard(self)
         if self._connection.state.get(_RELAY_KEY) is self:
             del self._connection.state[_RELAY_KEY]
-        if self._pending:
+        if self._pending or self.may_have_login:
             self._pending.clear()
             self._connection.drop()
 

@@ -1,0 +1,152 @@
+"""Accounts at the RPC port: `kvctl --user`, and `connect(user=, password=)`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import kvstore
+from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.main import main
+from kvstore.client.connect import parse_store_arguments
+from kvstore.errors import InvalidRequestError, PermissionDeniedError
+from kvstore.service.accounts import hash_password
+from tests.certificates import authority
+from tests.kvstore.cluster import Cluster, Kvd, kvctl, tls_flags, within
+
+LOGIN: dict[str, Any] = {"user": "app", "password": "a:secret", "timeout": 60}
+PUBLIC_STATUS = '[[allow]]\noperations = ["status"]\n'
+
+
+@cache
+def policy(password: str = "a:secret", salt: int = 0) -> str:  # noqa: S107
+    """Return a policy that allows only the account "app" anything."""
+    return f"""
+[[account]]
+name = "app"
+password = "{hash_password(password, bytes([salt]) * 16)}"
+
+[[allow]]
+accounts = ["app"]
+operations = ["read", "write", "lease", "status"]
+prefixes = ["app/"]
+"""
+
+
+@pytest.fixture(scope="module")
+def plain_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kvd]:
+    with Kvd(tmp_path_factory.mktemp("node")) as node:
+        yield node
+
+
+@pytest.fixture
+def node(plain_node: Kvd) -> Kvd:
+    plain_node.set_policy(policy())
+    return plain_node
+
+
+def test_store_has_the_rights_of_its_account(node: Kvd) -> None:
+    with kvstore.connect(node.server, **LOGIN) as store:
+        store.put("app/a", "1")
+        for _ in range(3):  # later gets take the fast path
+            assert store.get("app/a") is not None
+        with pytest.raises(PermissionDeniedError, match="does not let app from"):
+            store.get("other")
+
+
+def test_account_does_not_read_shared_memory(node: Kvd) -> None:
+    with kvstore.connect(node.server, local_cache=True, **LOGIN) as store:
+        store.get("app/a", consistency="serializable")
+        assert (store.cache.reader, store.cache.reason) == (
+            None,
+            "accounts do not use shared memory",
+        )
+
+
+def test_kvctl_takes_password_from_options_or_environment(node: Kvd) -> None:
+    def principal(*words: str, **variables: Any) -> Any:
+        result = kvctl("whoami", "-o", "json", *words, server=node.server, **variables)
+        return json.loads(result.stdout)["principal"]
+
+    assert principal("--user=app:a:secret") == "app"
+    assert principal("--user=app", "--password=a:secret") == "app"
+    assert principal(KVCTL_USER="app", KVCTL_PASSWORD=LOGIN["password"]) == "app"
+
+
+def test_kvctl_asks_for_password_once(node: Kvd, monkeypatch: pytest.MonkeyPatch) -> None:
+    getpass = Mock(return_value=LOGIN["password"])
+    monkeypatch.setattr("getpass.getpass", getpass)
+    monkeypatch.setattr("sys.stdin", Mock(isatty=lambda: True))
+    servers = f"--server={node.server},127.0.0.1:{node.port}"
+    assert main([servers, "--user=app", "status"]) == ExitCode.SUCCESS
+    getpass.assert_called_once_with("Password for app: ")
+
+
+def test_connect_reads_account_from_environment(node: Kvd, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KVCTL_SERVER", node.server)
+    monkeypatch.setenv("KVCTL_USER", "app:a:secret")
+    with kvstore.connect(timeout=60) as store:
+        store.put("app/a", "1")
+    with pytest.raises(InvalidRequestError, match="the password is missing"):
+        kvstore.connect(user="other")
+
+
+async def test_stores_log_in_again_after_new_password(node: Kvd) -> None:
+    with kvstore.connect(node.server, **LOGIN) as store:
+        async with kvstore.connect_async(node.server, **LOGIN) as async_store:
+            for salt in (0, 1):  # the same password with another hash
+                node.set_policy(policy(salt=salt))
+                store.put("app/a", "1")
+                await async_store.put("app/a", "2")
+            node.set_policy(policy("another one"))
+            with pytest.raises(PermissionDeniedError, match="wrong name or password"):
+                store.get("app/a")
+            with pytest.raises(PermissionDeniedError, match="wrong name or password"):
+                await async_store.get("app/a")
+
+
+@pytest.mark.parametrize("tls", [None, "preferred"])
+def test_password_is_not_sent_without_tls(tls: Any) -> None:
+    with pytest.raises(InvalidRequestError, match="a password needs TLS"):
+        kvstore.connect("localhost:9001,192.0.2.1:9001", tls=tls, **LOGIN)
+    _, _, settings = parse_store_arguments("localhost:9001", tls=tls, **LOGIN)
+    with pytest.raises(InvalidRequestError, match="a password needs TLS"):
+        settings.for_node("192.0.2.1:9001", seconds=1)  # a node has named it as the leader
+
+
+@pytest.mark.slow
+def test_login_passes_through_a_worker(tmp_path: Path) -> None:
+    tls = authority().client
+    with Kvd(tmp_path, "--workers=1", *tls_flags(authority().server)) as node:
+        node.tls = tls
+        with kvstore.connect(node.server, tls=tls, **LOGIN) as store:
+            for salt in (0, 1):
+                node.set_policy(policy(salt=salt) + PUBLIC_STATUS)
+                store.put("app/a", "1")
+                assert store.get("app/a", consistency="serializable") is not None
+            with pytest.raises(PermissionDeniedError, match="does not let app from"):
+                store.get("other", consistency="serializable")
+            assert within(60, lambda: node.counters()["worker_forwarded"])
+
+
+@pytest.mark.slow
+async def test_account_works_at_followers_and_after_failover(tmp_path: Path) -> None:
+    (file := tmp_path / "policy.toml").write_text(policy() + PUBLIC_STATUS)
+    with Cluster(tmp_path, f"--initial-policy={file}") as cluster:
+        with kvstore.connect(cluster.nodes[cluster.followers()[0]].server, **LOGIN) as store:
+            store.put("app/a", "1")
+            with pytest.raises(PermissionDeniedError):
+                store.put("other", "1")
+        with kvstore.connect(cluster.servers, **LOGIN) as store:
+            async with kvstore.connect_async(cluster.servers, **LOGIN) as async_store:
+                store.put("app/a", "2")
+                await async_store.put("app/a", "3")
+                cluster.nodes[cluster.leader()].kill()
+                store.put("app/a", "4")
+                await async_store.put("app/a", "5")
