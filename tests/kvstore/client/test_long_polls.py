@@ -23,7 +23,9 @@ def long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def wait_for_polls(kvd: Kvd, count: int) -> None:
     async with asyncio.timeout(30):
-        await eventually(lambda: kvd.counters()["watches"] == count)
+        # In a thread, because a blocked event loop could let the store's next connect time out.
+        while (await asyncio.to_thread(kvd.counters))["watches"] != count:  # noqa: ASYNC110
+            await asyncio.sleep(0.002)
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
