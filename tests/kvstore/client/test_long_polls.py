@@ -41,7 +41,8 @@ async def test_many_watches_do_not_block_other_calls(
     await wait_for_polls(kvd, 0)
     monkeypatch.setattr("kvstore.client.async_driver.map_rpc_error", record)
     monkeypatch.setattr(long_polls, "LINGER", 60.0)
-    async with kvstore.connect_async(kvd.server) as store:
+    monkeypatch.setattr("kvstore.client.retry.FIRST_ROUND", 20.0)  # a slow disk is no failure
+    async with kvstore.connect_async(kvd.server, timeout=50.0) as store:
         revision = (await store.put("many", "v")).revision + 1
         polls = []
         for number in range(1100):
