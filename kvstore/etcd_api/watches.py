@@ -1,6 +1,8 @@
 """etcd's service Watch: the watches that a client has on one stream, over gRPC or JSON.
 
-Each watch is a series of long polls. Clients rely on these rules:
+The node's `EventFeed` pushes events to the watches that are current. A watch falls behind if its
+client does not read, or if its events are large. It then holds nothing but its revision, and the
+stream reads the history for it as fast as the client takes it. Clients rely on these rules:
 
 - A response has whole revisions, because a client resumes after the last event that it has got.
   Only a client that has asked for fragments gets them, and no other response comes between them.
@@ -13,47 +15,56 @@ Each watch is a series of long polls. Clients rely on these rules:
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_left, bisect_right
-from collections import deque
-from contextlib import aclosing
-from functools import partial
-from itertools import count, groupby
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections import OrderedDict, deque
+from itertools import count
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
+from kvstore.etcd_api.event_packing import (
+    first_revisions,
+    pack_response,
+    pack_small,
+    split_events,
+    total_size,
+)
 from kvstore.etcd_api.translation import (
     MAX_RESPONSE,
     ApiError,
+    denied_error,
     error_for_code,
-    error_for_result,
-    event,
     header,
     key_range,
-    node_stopping_error,
 )
-from kvstore.mvcc.command_results import items_size
-from kvstore.service.in_process_calls import HEADER
+from kvstore.mvcc.command_results import RequestError
+from kvstore.service.event_feed import Subscription, revision_of
+from kvstore.service.policy import Operation, proven_name
 from kvstore.service.requests import reply_header
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+    from collections.abc import AsyncIterator
 
     from kvstore.etcd_api.callers import ApiRequestContext
+    from kvstore.etcd_api.streams import ResponseStream
+    from kvstore.service.event_feed import EventBatch
 
-_POLL_MS: Final = 60_000
-"""Milliseconds that a poll waits. A watch with `progress_notify` then gets an empty response."""
+PROGRESS_INTERVAL: Final = 60.0
+"""Seconds without events after which a watch with `progress_notify` gets an empty response."""
 
-_MAX_PENDING: Final = 16
-"""Maximum number of responses queued for the client to read."""
+_TURN: Final = 0.002
+"""Seconds for which a stream works before other work gets a turn."""
+
+_MAX_READ_AHEAD: Final = 1 << 14
+"""Bytes of requests that a stream reads ahead, so that they share one round to the leader."""
+
+_REQUEST_OVERHEAD: Final = 256
+"""Bytes that a request counts in addition to its length."""
 
 _MAX_ENDED_IDS: Final = 1000
 """Maximum number of watches that a stream remembers after the node has cancelled them."""
-
-_FRAGMENT_SIZE: Final = 1 << 20
-"""Maximum number of bytes of keys and values in a fragment with several events."""
 
 _NO_WATCH: Final = -1
 """The id in a response that belongs to no watch, or to all."""
@@ -62,6 +73,13 @@ _FILTERS: Final = {
     pb.WatchCreateRequest.NOPUT: kv.KV_WATCH_NO_PUTS,
     pb.WatchCreateRequest.NODELETE: kv.KV_WATCH_NO_DELETES,
 }
+
+
+async def watch(
+    requests: AsyncIterator[pb.WatchRequest], responses: ResponseStream, context: ApiRequestContext
+) -> None:
+    """Serve a stream until its requests and all its watches have ended. Raises `ApiError`."""
+    await _WatchStream(responses, context).run(requests)
 
 
 class _WatchCancelledError(Exception):
@@ -73,306 +91,367 @@ class _WatchCancelledError(Exception):
         self.compact_revision = compact_revision
 
 
-class _Watch:
-    """One watch, which reads whole revisions. Its methods raise `_WatchCancelledError`.
+class _Watch(Subscription):
+    """One watch of a stream."""
 
-    They raise `ApiError` if the client should resume at another node.
-    """
-
-    def __init__(self, request: pb.WatchCreateRequest, context: ApiRequestContext) -> None:
-        self.request = request
-        self._context = context
+    def __init__(
+        self, stream: _WatchStream, request: pb.WatchCreateRequest, node: kv.kv_reply_header
+    ) -> None:
+        """Start in the state that `node` describes. Raises `_WatchCancelledError`."""
         key, end = request.key or b"\0", request.range_end
         if request.start_revision < 0:
             raise _WatchCancelledError(str(error_for_code(kv.KV_COMPACTED)))
         if b"\0" < end <= key:  # an end of b"\0" means that the range is unbounded
             raise _WatchCancelledError("mvcc: watcher range is empty")
         try:
-            self._keys = (key_range(key, end),)
+            keys = key_range(key, end)
         except ApiError as error:
             raise _WatchCancelledError(str(error)) from None
-        self._flags = sum({_FILTERS.get(number, 0) for number in request.filters})
-        self._flags |= request.prev_kv * kv.KV_PREVIOUS
-        self._flags |= 0 if context.needs_leader else kv.KV_WATCH_WITHOUT_LEADER
-        state = context.service.node.state_machine
-        self.created_revision = state.revision
-        self._compacted_revision = state.compacted_revision
-        self._position = kv.kv_watch_position(state.revision + 1, offset=0)
-        self._unfinished: list[kv.kv_event] = []
-        """The events so far of a revision that takes several polls."""
+        super().__init__(keys, (request.start_revision or node.revision + 1) - 1)
+        self._stream = stream
+        self.id = 0
+        self.packed_id = b""
+        """The field `watch_id`. Protobuf lets it follow the fields that all watches share."""
+        self.flags = sum({_FILTERS.get(number, 0) for number in request.filters})
+        self.flags |= request.prev_kv * kv.KV_PREVIOUS
+        self.start_revision = request.start_revision
+        self.may_fragment = request.fragment
+        self.wants_progress = request.progress_notify
+        self.is_quiet = True
+        """True if the watch has got no events in this `PROGRESS_INTERVAL`."""
+        self.compacted_revision = node.compacted_revision
 
-    @property
-    def revision(self) -> int:
-        """The revision up to which `read` has returned all events."""
-        return self._position.revision - 1
-
-    async def start(self) -> None:
-        """Check that the client may read the keys, and go to the first revision that it wants."""
-        await self._poll(waits=False)
-        # For a revision in the future, `read` leaves out the events before it.
-        first_revision = self.request.start_revision or self.created_revision + 1
-        self._position = kv.kv_watch_position(min(first_revision, self.created_revision + 1), 0)
-
-    async def read(self, *, waits: bool) -> list[kv.kv_event]:
-        """Return the events of the next revisions, which may be none."""
-        # The store would let a watch start there if the compacted changes are to other keys.
-        if self._position.revision < self._compacted_revision:
-            raise _WatchCancelledError(compact_revision=self._compacted_revision)
-        ok = await self._poll(waits=waits and not self._position.offset)
-        events = self._unfinished + [
-            self._without_compacted(kv_event)
-            for kv_event in ok.events
-            if _revision(kv_event) >= self.request.start_revision
-        ]
-        if self._unfinished and not self.request.fragment:
-            self._check_size(events)
-        self._position = ok.next
-        end = bisect_left(events, ok.next.revision, key=_revision)
-        self._unfinished = events[end:]
-        return events[:end]
-
-    def stop_waiting(self) -> None:
-        """Let a `read` that waits for events return soon."""
-        self._context.interrupt()
-
-    async def _poll(self, *, waits: bool) -> kv.kv_watch_ok:
-        context = self._context
-        if context.service.watches.stopping.is_set():
-            raise node_stopping_error()
-        flags = self._flags if waits else self._flags | kv.KV_WATCH_NO_WAIT
-        arg = kv.kv_watch_args(HEADER, self._keys, self._position, 0, _POLL_MS, flags)
-        codes = kv.KV_COMPACTED, kv.KV_DENIED, kv.KV_BUSY
-        reply = await context.call(context.service.KV_WATCH, arg, *codes)
-        if reply.result.code == kv.KV_COMPACTED:
-            raise _WatchCancelledError(compact_revision=reply.header.compacted_revision)
-        if reply.result.code == kv.KV_DENIED:
-            error = error_for_result(reply.result, context.identity)
-            raise _WatchCancelledError(f"rpc error: code = PermissionDenied desc = {error}")
-        if reply.result.code == kv.KV_BUSY:
-            raise _WatchCancelledError(f"kvd: {reply.result.error.message}")
-        ok: kv.kv_watch_ok = reply.result.ok
-        return ok
-
-    def _without_compacted(self, kv_event: kv.kv_event) -> kv.kv_event:
-        """Return an event without a previous item that etcd would no longer have."""
-        is_oldest = _revision(kv_event) == self._compacted_revision
-        return replace(kv_event, previous=None) if is_oldest else kv_event
-
-    def _check_size(self, events: Sequence[kv.kv_event]) -> None:
-        """Cancel the watch if the first revision of `events` does not fit into a response."""
-        revision, first_events = next(groupby(events, _revision))
-        if sum(map(_size, first_events)) > MAX_RESPONSE:
-            raise _WatchCancelledError(
-                f"kvd: the events of revision {revision} have more than {MAX_RESPONSE} bytes; ask "
-                "for fragments, or watch without previous values"
+    def push(self, batch: EventBatch) -> bool:
+        stream = self._stream
+        if not stream.is_ready:
+            return False
+        if self.flags not in batch.packed:
+            batch.packed[self.flags] = pack_small(
+                stream.header(batch.revision), batch.events, self.flags
             )
+        packed = batch.packed[self.flags]
+        if packed:
+            self.is_quiet = False
+            stream.responses.send(packed + self.packed_id)
+        return packed is not None
+
+    def on_behind(self) -> None:
+        self._stream.add_behind(self)
 
 
-class _Response(NamedTuple):
-    """A queued response. Its `events` refer to the store's items, so they take little memory."""
+class _WatchStream:
+    """The watches of one stream. One coroutine does all work, except for pushing events."""
 
-    message: pb.WatchResponse
-    events: Sequence[kv.kv_event] = ()
-    may_fragment: bool = False
-
-    def messages(self) -> Iterator[pb.WatchResponse]:
-        """Yield the message with its events, or its fragments."""
-        message, size = self.message, 0
-        for kv_event in self.events:
-            if self.may_fragment and size and size + _size(kv_event) > _FRAGMENT_SIZE:
-                message.fragment = True
-                yield message
-                message = pb.WatchResponse(header=message.header, watch_id=message.watch_id)
-                size = 0
-            message.events.append(event(kv_event))
-            size += _size(kv_event)
-        yield message
-
-
-class _Progress:
-    """A request for progress: all watches send their events up to `revision`, and then wait."""
-
-    def __init__(self, revision: int, watches: set[_Watch]) -> None:
-        self.revision = revision
-        self.behind = watches
-        self.reached = asyncio.Event()
-        self.answered = asyncio.Event()
-
-    def remove(self, watch: _Watch) -> None:
-        """Stop waiting for a watch, which has reached the revision or has ended."""
-        self.behind.discard(watch)
-        if not self.behind:
-            self.reached.set()
-
-
-class WatchStream:
-    """The watches of one stream."""
-
-    def __init__(self, context: ApiRequestContext) -> None:
+    def __init__(self, responses: ResponseStream, context: ApiRequestContext) -> None:
+        self.responses = responses
         self._context = context
-        self._responses: asyncio.Queue[_Response | Exception | None] = asyncio.Queue(_MAX_PENDING)
-        self._watches: dict[int, tuple[_Watch, asyncio.Task[None]]] = {}
+        self._service = service = context.service
+        self._node_watches, self._feed = service.watches, service.watches.feed
+        self._policy = service.policy
+        """The policy against which all watches have been checked."""
+        self._has_work = asyncio.Event()
+        self._turn_end = 0.0
+        self._requests: list[pb.WatchRequest] = []
+        self._requests_size = 0
+        self._requests_taken = asyncio.Event()
+        self._has_all_requests = False
+        self._watches: dict[int, _Watch] = {}
+        self._behind: OrderedDict[_Watch, None] = OrderedDict()
+        """The watches that take turns to read the history."""
         self._ended_ids: deque[int] = deque(maxlen=_MAX_ENDED_IDS)
         """Watches that this node has cancelled. As in etcd, the client cancels them, too."""
         self._free_ids = count()
-        self._progress = _Progress(0, set())
+        self._is_in_fragments = False
+        self._charged_size = 0
+        self._progress_revision = 0
+        """The revision that the answer to a request for progress must reach, or 0."""
+        self._timer = asyncio.get_running_loop().call_later(PROGRESS_INTERVAL, self._on_timer)
+        self._is_progress_due = False
 
-    async def responses(
-        self, requests: AsyncGenerator[pb.WatchRequest, None]
-    ) -> AsyncGenerator[pb.WatchResponse, None]:
-        """Yield responses until the requests and all watches have ended. Raises `ApiError`."""
-        reader = self._start_task(partial(self._read_requests, requests))
-        try:
-            while (response := await self._responses.get()) is not None:
-                if isinstance(response, Exception):
-                    raise response
-                for message in response.messages():
-                    yield message
-        finally:
-            reader.cancel()
-            for _, task in self._watches.values():
-                task.cancel()
+    @property
+    def is_ready(self) -> bool:
+        """True if events may be pushed now."""
+        return (
+            self.responses.has_room
+            and self._policy is self._service.policy
+            and not self._is_in_fragments
+        )
 
-    def _start_task(self, work: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
-        """Run `work` in a task. An error ends the stream after the responses before it."""
+    def add_behind(self, watch: _Watch) -> None:
+        """Read the history for a watch."""
+        self._behind[watch] = None
+        self._has_work.set()
 
-        async def run() -> None:
-            try:
-                await work()
-            except Exception as error:  # noqa: BLE001 (`responses` raises it)
-                await self._responses.put(error)
-
-        return asyncio.create_task(run())
-
-    async def _send(self, revision: int, watch_id: int, **fields: Any) -> None:
-        await self._responses.put(_Response(self._message(revision, watch_id, **fields)))
-
-    def _message(self, revision: int, watch_id: int, **fields: Any) -> pb.WatchResponse:
-        response_header = header(reply_header(self._context.service.node, age_ms=0))
+    def header(self, revision: int) -> pb.ResponseHeader:
+        """Return the header of a response."""
+        response_header = header(reply_header(self._service.node, age_ms=0))
         response_header.revision = revision
-        return pb.WatchResponse(header=response_header, watch_id=watch_id, **fields)
+        return response_header
+
+    async def run(self, requests: AsyncIterator[pb.WatchRequest]) -> None:
+        """Serve the stream. Raises `ApiError`."""
+        self._context.spawn(self._read_requests(requests))
+        self._node_watches.listeners.add(self._has_work.set)
+        try:
+            while self._watches or self._requests or not self._has_all_requests:
+                if not self._behind:
+                    await self._has_work.wait()
+                self._has_work.clear()
+                await self._work()
+        except RequestError as error:
+            raise error_for_code(error.code, error.message) from None
+        finally:
+            self._timer.cancel()
+            self._feed.after_batch.discard(self._answer_progress)
+            self._node_watches.listeners.discard(self._has_work.set)
+            self._node_watches.unsubscribe_soon(self._watches.values())
+
+    async def _work(self) -> None:
+        if error := self._node_watches.node_error(needs_leader=self._context.needs_leader):
+            raise error
+        if self._policy is not self._service.policy:
+            await self._check_rights()
+        if self._requests:
+            await self._answer_requests()
+        if self._behind:
+            await self._pause()
+            await self._catch_up(next(iter(self._behind)))
+            if self._charged_size:
+                self._charge(-self._charged_size)
+        if self._is_progress_due:
+            await self._notify_quiet_watches()
+        self._answer_progress()
+
+    async def _pause(self) -> None:
+        """Let other work run if it is time, and wait until the client takes more responses."""
+        if monotonic() > self._turn_end:
+            await asyncio.sleep(0)
+            self._turn_end = monotonic() + _TURN
+        await self.responses.drain()
+
+    def _send(self, revision: int, watch_id: int, **fields: Any) -> None:
+        response = pb.WatchResponse(header=self.header(revision), watch_id=watch_id, **fields)
+        self.responses.send(response.SerializeToString())
 
     @property
     def _revision(self) -> int:
-        return self._context.service.node.state_machine.revision
+        return self._service.node.state_machine.revision
 
     # ------------------------------------------------------------------ requests
 
-    async def _read_requests(self, requests: AsyncGenerator[pb.WatchRequest, None]) -> None:
-        """Answer requests one by one, so that a client that does not read cannot send more."""
-        async with aclosing(requests):
-            async for request in requests:
-                if request.HasField("create_request"):
-                    await self._create(request.create_request)
-                elif request.HasField("cancel_request"):
-                    await self._cancel(request.cancel_request.watch_id)
-                elif request.HasField("progress_request"):
-                    await self._report_progress()
-                await asyncio.sleep(0)  # a long series of requests must not hold up the node
-        if self._watches:
-            await asyncio.wait([task for _, task in self._watches.values()])
-        await self._responses.put(None)
+    async def _read_requests(self, requests: AsyncIterator[pb.WatchRequest]) -> None:
+        async for request in requests:
+            self._requests.append(request)
+            self._requests_size += request.ByteSize() + _REQUEST_OVERHEAD
+            self._has_work.set()
+            if self._requests_size > _MAX_READ_AHEAD:
+                self._requests_taken.clear()
+                await self._requests_taken.wait()
+        self._has_all_requests = True
+        self._has_work.set()
 
-    async def _create(self, request: pb.WatchCreateRequest) -> None:
+    async def _answer_requests(self) -> None:
+        requests, self._requests, self._requests_size = self._requests, [], 0
+        self._requests_taken.set()
+        if all(request.HasField("cancel_request") for request in requests):
+            await self._context.catch_up_with_forwarded()
+        else:
+            await self._context.catch_up()
+        for request in requests:
+            if request.HasField("create_request"):
+                self._create(request.create_request)
+            elif request.HasField("cancel_request"):
+                self._cancel(request.cancel_request.watch_id)
+            elif request.HasField("progress_request") and self._watches:
+                self._progress_revision = self._progress_revision or self._revision
+                self._answer_progress()
+            await self._pause()
+
+    def _create(self, request: pb.WatchCreateRequest) -> None:
+        self._context.check_token()
         try:
-            watch = await self._start_watch(request)
+            watch = _Watch(self, request, reply_header(self._service.node, age_ms=0))
+            self._authorise(watch)
+            self._add(watch, request.watch_id)
         except _WatchCancelledError as error:
-            reason = error.reason or str(error_for_code(kv.KV_COMPACTED))
-            await self._send(
-                self._revision, _NO_WATCH, created=True, canceled=True, cancel_reason=reason
+            self._send(
+                self._revision, _NO_WATCH, created=True, canceled=True, cancel_reason=error.reason
             )
             return
-        watch_id = request.watch_id or next(i for i in self._free_ids if not self._is_taken(i))
-        await self._send(watch.created_revision, watch_id, created=True)
-        self._watches[watch_id] = watch, self._start_task(partial(self._follow, watch_id, watch))
+        self._send(self._revision, watch.id, created=True)
+        if watch.revision < self._revision or not self._feed.join(watch):
+            self.add_behind(watch)
 
-    async def _start_watch(self, request: pb.WatchCreateRequest) -> _Watch:
-        await self._context.catch_up()
-        watch = _Watch(request, self._context.fork())
-        await watch.start()
-        if request.watch_id and self._is_taken(request.watch_id):
+    def _add(self, watch: _Watch, watch_id: int) -> None:
+        """Give a watch its id (0: any), and count it. Raises `_WatchCancelledError`."""
+        if watch_id and self._is_taken(watch_id):
             raise _WatchCancelledError("mvcc: duplicate watch ID provided on the WatchStream")
-        return watch
+        caller = None if self._service.policy.is_open else proven_name(self._context.identity)
+        try:
+            self._node_watches.subscribe(watch, caller)
+        except RequestError as error:
+            raise _WatchCancelledError(f"kvd: {error.message}") from None
+        watch.id = watch_id or next(i for i in self._free_ids if not self._is_taken(i))
+        watch.packed_id = pb.WatchResponse(watch_id=watch.id).SerializeToString()
+        self._watches[watch.id] = watch
 
     def _is_taken(self, watch_id: int) -> bool:
         return watch_id in self._watches or watch_id in self._ended_ids
 
-    async def _cancel(self, watch_id: int) -> None:
+    def _cancel(self, watch_id: int) -> None:
         if watch_id in self._watches:
-            _, task = self._watches.pop(watch_id)
-            task.cancel()
+            self._remove(self._watches[watch_id])
         elif watch_id in self._ended_ids:
             self._ended_ids.remove(watch_id)
         else:
             return
-        await self._context.catch_up_with_forwarded()
-        await self._send(self._revision, watch_id, canceled=True)
+        self._send(self._revision, watch_id, canceled=True)
 
-    async def _report_progress(self) -> None:
-        """Tell the client a revision up to which all its watches have got their events."""
-        await self._context.catch_up()
-        revision, watches = self._revision, {watch for watch, _ in self._watches.values()}
-        # A watch that starts later would resume too early. etcd does not answer then, either.
-        if not watches or any(watch.request.start_revision > revision for watch in watches):
-            return
-        progress = self._progress = _Progress(revision, watches)
-        for watch in watches:
-            watch.stop_waiting()
-        await progress.reached.wait()
-        await self._send(revision, _NO_WATCH)
-        progress.answered.set()
+    def _remove(self, watch: _Watch) -> None:
+        del self._watches[watch.id]
+        self._behind.pop(watch, None)
+        self._node_watches.unsubscribe(watch)
 
-    # ------------------------------------------------------------------ events
+    def _end(self, watch: _Watch, error: _WatchCancelledError) -> None:
+        """Cancel a watch that the client has not asked to cancel."""
+        self._remove(watch)
+        self._ended_ids.append(watch.id)
+        self._send(
+            0 if error.compact_revision else self._revision,
+            watch.id,
+            canceled=True,
+            compact_revision=error.compact_revision,
+            cancel_reason=error.reason,
+        )
 
-    async def _follow(self, watch_id: int, watch: _Watch) -> None:
-        """Send the events of a watch until it is cancelled."""
+    # ------------------------------------------------------------------ rights
+
+    def _authorise(self, watch: _Watch) -> None:
+        """Raise `_WatchCancelledError` unless the client may read the keys of a watch."""
+        identity = self._context.identity
         try:
-            while True:
-                events = await watch.read(waits=watch not in self._progress.behind)
-                progress = self._progress
-                if watch not in progress.behind:
-                    is_due = watch.revision >= watch.request.start_revision
-                    if not events and watch.request.progress_notify and is_due:
-                        await self._send(watch.revision, watch_id)
-                elif watch.revision >= progress.revision:
-                    end = bisect_right(events, progress.revision, key=_revision)
-                    await self._send_events(watch_id, watch, events[:end], progress.revision)
-                    events = events[end:]
-                    progress.remove(watch)
-                    await progress.answered.wait()
-                await self._send_events(watch_id, watch, events, watch.revision)
+            self._service.policy.enforce(identity, Operation.READ, b"", watch.keys)
+        except RequestError:
+            text = f"rpc error: code = PermissionDenied desc = {denied_error(identity)}"
+            raise _WatchCancelledError(text) from None
+
+    async def _check_rights(self) -> None:
+        """Cancel the watches that a new policy does not allow."""
+        policy = self._service.policy
+        for watch in list(self._watches.values()):
+            try:
+                self._authorise(watch)
+            except _WatchCancelledError as error:
+                self._end(watch, error)
+            await self._pause()
+        self._policy = policy
+
+    # ------------------------------------------------------------------ progress
+
+    def _answer_progress(self) -> None:
+        """Tell the client a revision up to which all its watches have got their events.
+
+        Do so only if it has asked, and as soon as there is such a revision.
+        """
+        if not self._progress_revision or self._behind:
+            return
+        revision = self._feed.pushed_revision
+        if self._watches and revision < max(self._progress_revision, self._feed.revision):
+            self._feed.after_batch.add(self._answer_progress)
+            self._feed.advance()
+            return
+        self._progress_revision = 0
+        # A watch that starts later would resume too early. etcd does not answer then, either.
+        starts = [max(watch.start_revision, watch.revision) for watch in self._watches.values()]
+        if starts and max(starts) <= revision:
+            self._send(revision, _NO_WATCH)
+
+    def _on_timer(self) -> None:
+        self._is_progress_due = True
+        self._has_work.set()
+
+    async def _notify_quiet_watches(self) -> None:
+        for watch in [watch for watch in self._watches.values() if watch.wants_progress]:
+            await self._pause()
+            revision = self._feed.pushed_revision
+            has_started = max(watch.start_revision, watch.revision) <= revision
+            if watch.is_quiet and watch.is_current and has_started:
+                self._send(revision, watch.id)
+            watch.is_quiet = True
+        self._is_progress_due = False
+        self._timer = asyncio.get_running_loop().call_later(PROGRESS_INTERVAL, self._on_timer)
+
+    # ------------------------------------------------------------------ history
+
+    async def _catch_up(self, watch: _Watch) -> None:
+        """Send the next events of a watch that is behind, and let it join the feed if it can."""
+        try:
+            events, revision = await self._read(watch)
         except _WatchCancelledError as error:
-            await self._send(
-                0 if error.compact_revision else self._revision,
-                watch_id,
-                canceled=True,
-                compact_revision=error.compact_revision,
-                cancel_reason=error.reason,
-            )
-            del self._watches[watch_id]
-            self._ended_ids.append(watch_id)
-            self._progress.remove(watch)
-
-    async def _send_events(
-        self, watch_id: int, watch: _Watch, events: Sequence[kv.kv_event], revision: int
-    ) -> None:
+            self._end(watch, error)
+            return
         if events:
-            message = self._message(revision, watch_id)
-            await self._responses.put(_Response(message, events, watch.request.fragment))
+            watch.is_quiet = False
+            await self._write(watch, events, revision)
+        watch.revision = revision
+        if self._feed.join(watch):
+            del self._behind[watch]
+        else:
+            self._behind.move_to_end(watch)
 
+    async def _read(self, watch: _Watch) -> tuple[list[kv.kv_event], int]:
+        """Return the events and the revision of a response. Raises `_WatchCancelledError`."""
+        # The store would let a watch start there if the compacted changes are to other keys.
+        if watch.revision + 1 < watch.compacted_revision:
+            raise _WatchCancelledError(compact_revision=watch.compacted_revision)
+        try:
+            batch = await self._feed.read(watch, watch.flags, self._charge)
+        except RequestError as error:
+            if error.code != kv.KV_COMPACTED:
+                raise
+            compacted_revision = self._service.node.state_machine.compacted_revision
+            raise _WatchCancelledError(compact_revision=compacted_revision) from None
+        self._authorise(watch)  # the events may be newer than a policy that is not checked yet
+        events, revision = first_revisions(batch)
+        if events and revision_of(events[0]) == watch.compacted_revision:
+            events = [  # etcd would no longer have the previous items of this revision
+                replace(event, previous=None)
+                if revision_of(event) == watch.compacted_revision
+                else event
+                for event in events
+            ]
+        if not watch.may_fragment and total_size(events) > MAX_RESPONSE:
+            raise _WatchCancelledError(
+                f"kvd: the events of revision {revision_of(events[0])} have more than "
+                f"{MAX_RESPONSE} bytes; ask for fragments, or watch without previous values"
+            )
+        return events, revision
 
-def _revision(kv_event: kv.kv_event) -> int:
-    return kv_event.item.mod_revision
+    async def _write(self, watch: _Watch, events: list[kv.kv_event], revision: int) -> None:
+        """Send a response of any size, or its fragments."""
+        response_header = self.header(revision)
+        # Without a pause, the watch can join the feed even while keys change all the time.
+        if packed := pack_small(response_header, events, watch.flags):
+            self.responses.send(packed + watch.packed_id)
+            return
+        parts = split_events(events)
+        self._is_in_fragments = watch.may_fragment
+        packed_parts: list[bytes] = []
+        for part in parts:
+            is_last = part is parts[-1]
+            if not (is_last or watch.may_fragment):  # protobuf merges the parts into one message
+                packed_parts.append(pack_response(pb.WatchResponse(), part))
+                self._charge(len(packed_parts[-1]))
+            else:
+                response = pb.WatchResponse(
+                    header=response_header, watch_id=watch.id, fragment=not is_last
+                )
+                await self.responses.write(b"".join((*packed_parts, pack_response(response, part))))
+            if not is_last:
+                await self._pause()
+        self._is_in_fragments = False
 
-
-def _size(kv_event: kv.kv_event) -> int:
-    items = (kv_event.item,) if kv_event.previous is None else (kv_event.item, kv_event.previous)
-    return items_size(items)
-
-
-async def watch(requests: Any, responses: Any, context: ApiRequestContext) -> None:
-    """Serve a stream of watches."""
-    async with aclosing(WatchStream(context).responses(requests)) as messages:
-        async for message in messages:
-            await responses.write(message.SerializeToString())
-            await responses.drain()
+    def _charge(self, size: int) -> None:
+        """Charge memory to the node's quota while a response is built."""
+        self._charged_size += size
+        self._context.request.hold(self._charged_size)

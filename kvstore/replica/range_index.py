@@ -76,6 +76,25 @@ class RangeIndex(Generic[Value]):
             node = node.left if node.left is not None and key < node.left.max_stop else node.right
         return None
 
+    def find_spans(self, key: bytes) -> list[Bounds]:
+        """Return all ranges that have this key."""
+        single: Bounds = key, key + b"\0"
+        spans = [single] if single in self._values else []
+        nodes = [self._tree]
+        while nodes:
+            node = nodes.pop()
+            while node is not None and key < node.max_stop:
+                if node.start <= key:
+                    if key < node.stop:
+                        spans.append(node.span)
+                    nodes.append(node.right)
+                node = node.left
+        return spans
+
+    def values_of(self, span: Bounds) -> list[Value]:
+        """Return the values that were added with exactly this range."""
+        return list(self._values.get(span, ()))
+
 
 def _limits_in_tree(span: Bounds) -> tuple[bytes, bytes] | None:
     """Return the start and stop of a range, or None if it is a single key."""

@@ -131,10 +131,8 @@ async def test_excess_watch_is_cancelled_alone() -> None:
     service.watches = Watches(node, max_watches=1)
     async with serving_api(service) as server, connect_http2(server.port) as client:
         stream_id = start_call(client, "Watch/Watch", frame(WATCH) * 2)
-        first, second, cancelled = [
-            await receive(client, stream_id, pb.WatchResponse) for _ in range(3)
-        ]
-        assert (cancelled.watch_id, cancelled.canceled) == (second.watch_id, True)
+        first, cancelled = [await receive(client, stream_id, pb.WatchResponse) for _ in range(2)]
+        assert (cancelled.created, cancelled.canceled) == (True, True)
         assert "reached its limit of 1;" in cancelled.cancel_reason
         node.change(kv.kv_event(kv.KV_EVENT_PUT, ITEM, None))
         assert (await receive(client, stream_id, pb.WatchResponse)).watch_id == first.watch_id

@@ -13,7 +13,8 @@ import pytest
 import kvstore
 from kvstore._generated import kv
 from kvstore.etcd_api.translation import MAX_RESPONSE
-from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode
+from tests.kvstore.cluster import within
+from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode, metric
 from tests.kvstore.etcd_api.test_watches import under
 from tests.kvstore.http_server.http2_client import connect_http2
 
@@ -85,6 +86,27 @@ def test_sorted_range_covers_all_pages(node: ApiNode) -> None:
     response = node.call("kv/range", **under(b"many"), sort_target="MOD", sort_order=2, limit=2)
     assert [item["key"] for item in response["kvs"]] == [b"many/10000", b"many/10001"]
     assert (response["more"], response["count"]) == (True, MANY)
+
+
+@pytest.mark.parametrize("limit", [0, 1500, MANY])
+def test_ties_are_sorted_by_key_across_pages(node: ApiNode, limit: int) -> None:
+    request = {"sort_target": "MOD", "sort_order": "DESCEND", "keys_only": True, "limit": limit}
+    response = node.call("kv/range", **under(b"many"), **request)
+    numbers = sorted(range(MANY), key=lambda number: -(number // 100))[: limit or None]
+    assert [item["key"] for item in response["kvs"]] == [b"many/%05d" % n for n in numbers]
+    assert (response.get("more", False), response["count"]) == (len(numbers) < MANY, MANY)
+
+
+def test_range_of_one_key_is_a_get(node: ApiNode) -> None:
+    name = 'kvd_request_seconds_count{procedure="KV_GET"}'
+    gets = metric(node.http_port, name)
+    newest = node.status_reply().header.revision
+    for fields in {}, {"revision": 2}, {"revision": -1, "limit": 1}, {"key": b"few/none"}:
+        request = {"key": b"few/a"} | fields
+        response = node.call("kv/range", **request)
+        assert response == node.call("kv/range", **request, sort_order="ASCEND")
+        assert response["header"]["revision"] == newest
+    assert within(60, lambda: metric(node.http_port, name) == gets + 4)
 
 
 def test_change_of_too_many_keys_is_rejected(node: ApiNode) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
+from collections import Counter
 from collections.abc import Callable
 from itertools import count
 from random import Random
@@ -46,6 +47,8 @@ def test_index_finds_a_covering_range(watches: list[Any], keys: set[bytes], rng:
                 ]
                 or [None]
             )
+            all_spans = set().union(*watches[first:])
+            assert Counter(index.find_spans(key)) == {s: 1 for s in all_spans if covers(s, key)}
         index.remove(removed, first)
     assert index.is_empty
 

@@ -6,14 +6,12 @@ Each mutant replaces one function, and receives the original as its first argume
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator
-from contextlib import aclosing
 from typing import Any
 
 import pytest
 
 from kvstore import entry_points
-from kvstore._generated import etcd_pb2 as pb
+from kvstore.service.event_feed import EventBatch, revision_of
 from tests.simulation.mutants import replaces
 
 
@@ -22,22 +20,18 @@ def _keep_unsigned(_: Any, number: int) -> int:
     return number
 
 
-@replaces("kvstore.etcd_api.keys.has_filters")
+@replaces("kvstore.etcd_api.ranges.has_filters")
 def _overlook_filters(_: Any, _op: Any) -> bool:
     return False
 
 
-@replaces("kvstore.etcd_api.watches.WatchStream.responses")
-async def _send_last_event_alone(responses: Any, *arguments: Any) -> AsyncIterator[Any]:
-    async with aclosing(responses(*arguments)) as originals:
-        async for response in originals:
-            if len(response.events) > 1:
-                first_part = pb.WatchResponse()
-                first_part.CopyFrom(response)
-                del first_part.events[-1], response.events[:-1]
-                first_part.header.revision = first_part.events[-1].kv.mod_revision
-                yield first_part
-            yield response
+@replaces("kvstore.etcd_api.watches._Watch.push")
+def _send_last_event_alone(push: Any, watch: Any, batch: Any) -> Any:
+    if len(batch.events) > 1:
+        *first_events, last_event = batch.events
+        push(watch, EventBatch(first_events, revision_of(first_events[-1]), {}))
+        batch = EventBatch([last_event], batch.revision, {})
+    return push(watch, batch)
 
 
 MUTANTS = {
