@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from h2.events import DataReceived, TrailersReceived
+from h2.events import DataReceived
 
 import kvstore
 from kvstore._generated import etcd_pb2 as pb
@@ -20,7 +20,7 @@ from kvstore.etcd_api.translation import MAX_RESPONSE, GrpcCode
 from tests.kvstore.cluster import Server, started, within
 from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, decode, encode
 from tests.kvstore.etcd_api.test_grpc_api import GRPC, PREFIX_SIZE, send
-from tests.kvstore.http_server.http2_client import Http2Client, connect_http2, text
+from tests.kvstore.http_server.http2_client import Http2Client, connect_http2
 
 ALL_WATCHES = -1
 """The id in the response to a request for progress."""
@@ -63,7 +63,7 @@ class Stream:
 
     async def error(self) -> tuple[int, str]:
         """Wait for the end of the stream, and return its status."""
-        trailers = text(dict((await self._client.wait_for(TrailersReceived, self._id)).headers))
+        _, _, trailers = await self._client.response(self._id)
         return int(trailers["grpc-status"]), trailers["grpc-message"]
 
 
