@@ -438,6 +438,7 @@ class _WatchStream:
         self._is_in_fragments = watch.may_fragment
         packed_parts: list[bytes] = []
         for part in parts:
+            await self._pause()
             is_last = part is parts[-1]
             if not (is_last or watch.may_fragment):  # protobuf merges the parts into one message
                 packed_parts.append(pack_response(pb.WatchResponse(), part))
@@ -447,8 +448,6 @@ class _WatchStream:
                     header=response_header, watch_id=watch.id, fragment=not is_last
                 )
                 await self.responses.write(b"".join((*packed_parts, pack_response(response, part))))
-            if not is_last:
-                await self._pause()
         self._is_in_fragments = False
 
     def _charge(self, size: int) -> None:

@@ -96,6 +96,7 @@ class EventFeed:
         self.after_batch: set[Callable[[], None]] = set()
         """Callbacks that are called once, after the next batch, when both revisions are equal."""
         self._slice_count = 0
+        """The number of slices that the current batch has used up."""
         self._end_poll: Callable[[], None] = lambda: None
 
     def start(self) -> None:
@@ -165,6 +166,7 @@ class EventFeed:
             if position.revision > revision + 1 or not position.offset:
                 return _up_to(position.revision - 1, events), position.revision - 1
             charge(len(ok.events) * _EVENT_SIZE)
+            await asyncio.sleep(0)
 
     async def _follow(self) -> None:
         """Push all changes, until the node fails or stops."""
@@ -212,9 +214,8 @@ class EventFeed:
             first_revision = revision_of(span_events[0])
             for subscription in self._index.values_of(span):
                 if subscription.is_current and subscription.revision < revision:
-                    may_push = self._slice_count < MAX_SLICES
                     if (
-                        may_push
+                        self._slice_count < MAX_SLICES
                         and subscription.revision < first_revision
                         and subscription.push(batch)
                     ):
