@@ -25,12 +25,15 @@ from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import bounds
 from kvstore.replica.range_index import RangeIndex
 from kvstore.service.in_process_calls import HEADER
+from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from kvstore.engine.engine import Engine
     from kvstore.mvcc.keyspace import Bounds
+
+log = rate_limited_logger(__name__)
 
 MAX_EVENTS: Final = 256
 """Maximum number of events that are read in one step."""
@@ -211,18 +214,21 @@ class EventFeed:
         revision = self.revision
         for span, span_events in events_by_span.items():
             batch = EventBatch(span_events, revision, {})
-            first_revision = revision_of(span_events[0])
             for subscription in self._index.values_of(span):
                 if subscription.is_current and subscription.revision < revision:
-                    if (
-                        self._slice_count < MAX_SLICES
-                        and subscription.revision < first_revision
-                        and subscription.push(batch)
-                    ):
+                    if self._try_push(subscription, batch):
                         subscription.revision = revision
                     else:
                         self._leave_behind(subscription)
                 yield
+
+    def _try_push(self, subscription: Subscription, batch: EventBatch) -> bool:
+        wants_all = subscription.revision < batch.events[0].item.mod_revision
+        try:
+            return wants_all and self._slice_count < MAX_SLICES and subscription.push(batch)
+        except Exception:  # it must not stop the events of all others
+            log.exception("pushing events to a watch failed")
+            return False
 
     def _leave_behind(self, subscription: Subscription) -> None:
         if subscription.is_current:

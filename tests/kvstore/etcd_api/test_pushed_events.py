@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -171,6 +172,18 @@ async def test_slow_client_falls_behind_and_joins_again() -> None:
         store.read_count = 0
         revision = store.put(b"k")
         assert (revisions(await slow.receive_all()), store.read_count) == ([revision], 0)
+
+
+async def test_broken_stream_ends_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = Store()
+    async with connect(store) as broken, connect(store) as client:
+        for watcher in broken, client:
+            await watcher.create({"key": b"k"})
+        monkeypatch.setattr(broken, "send", Mock(side_effect=BrokenPipeError))
+        revision = store.put(b"k")
+        assert revisions(await client.receive_all()) == [revision]
+        with pytest.raises(BrokenPipeError):
+            await broken.tasks[0]
 
 
 async def test_unread_responses_stop_new_watches() -> None:
