@@ -57,6 +57,7 @@ class Job:
                 self._schedule(self)
             else:
                 self._awaited = awaited
+                awaited._asyncio_future_blocking = False  # noqa: SLF001 (or else nobody else could await it)
                 awaited.add_done_callback(self._wake)
                 if self._must_cancel:  # it has cancelled itself
                     self.cancel()
