@@ -439,15 +439,18 @@ class _WatchStream:
         packed_parts: list[bytes] = []
         for part in parts:
             await self._pause()
+            size = total_size(part)
+            await self._context.reserve(size)
+            self._charged_size += size
             is_last = part is parts[-1]
             if not (is_last or watch.may_fragment):  # protobuf merges the parts into one message
                 packed_parts.append(pack_response(pb.WatchResponse(), part))
-                self._charge(len(packed_parts[-1]))
             else:
                 response = pb.WatchResponse(
                     header=response_header, watch_id=watch.id, fragment=not is_last
                 )
                 await self.responses.write(b"".join((*packed_parts, pack_response(response, part))))
+                self._charge(-size)
         self._is_in_fragments = False
 
     def _charge(self, size: int) -> None:

@@ -37,6 +37,11 @@ RESERVED_CONNECTIONS: Final = 128
 Otherwise each new connection would evict the one before it.
 """
 
+MEMORY_TIMEOUT: Final = 1.0
+"""Seconds for which a large response waits for memory while no client reads enough."""
+
+_MEMORY_CHECK_INTERVAL: Final = 0.005
+
 _Group: TypeAlias = "dict[ConnectionShare, None]"
 
 
@@ -63,6 +68,7 @@ class ServerQuotas:
         self.job_count = 0
         self._max_calls = max_calls
         self._call_count = self._call_size = 0
+        self._memory_queue: deque[tuple[asyncio.Future[None], int, Callable[[], None]]] = deque()
         self._stranger_queue: deque[Callable[[], None]] = deque()
 
     def wait_among_strangers(self, callback: Callable[[], None]) -> None:
@@ -82,6 +88,34 @@ class ServerQuotas:
         finally:
             if queue:
                 self.turns.wait_for_turn(self._serve_strangers)
+
+    async def wait_for_memory(self, size: int, charge: Callable[[], None]) -> None:
+        """Call `charge` once `size` bytes of responses fit into the quota, and then return.
+
+        So clients that all want a large event get it one after the other. If no memory becomes
+        free for `MEMORY_TIMEOUT`, `charge` is called anyway, which evicts the largest holder.
+        """
+        if not self._memory_queue and size <= self.response_memory.free_size:
+            charge()
+            return
+        waiter = self.turns.loop.create_future()
+        self._memory_queue.append((waiter, size, charge))
+        if len(self._memory_queue) == 1:
+            self._grant_memory(monotonic() + MEMORY_TIMEOUT)
+        await waiter
+
+    def _grant_memory(self, deadline: float) -> None:
+        queue = self._memory_queue
+        while queue:
+            waiter, size, charge = queue[0]
+            if not waiter.cancelled():
+                if size > self.response_memory.free_size and monotonic() < deadline:
+                    self.turns.loop.call_later(_MEMORY_CHECK_INTERVAL, self._grant_memory, deadline)
+                    return
+                waiter.set_result(None)
+                charge()
+                deadline = monotonic() + MEMORY_TIMEOUT
+            queue.popleft()
 
     def make_room(self) -> None:
         """Close a connection if there is no room for another one."""
@@ -123,12 +157,11 @@ class ConnectionShare:
     def __init__(self, quotas: ServerQuotas, peer: Peer, drop: Callable[[], None]) -> None:
         self.quotas = quotas
         self.large_requests = asyncio.Semaphore(MAX_LARGE_REQUESTS)
-        self.call_size = 0
-        """The bytes of the calls in progress."""
         self.is_stranger = True
+        self._request_size = self._unsent_size = self._reserved_size = 0
         self._peer = peer
         self._drop = drop
-        self._call_count = 0
+        self._call_count = self._call_size = 0
         self._caller_count = 0
         """The number of admitted requests whose handlers have not ended."""
         self._waiters: deque[tuple[asyncio.Future[None], int]] = deque()
@@ -141,7 +174,7 @@ class ConnectionShare:
 
     def close(self) -> None:
         """Give back the connection and its memory. Its calls count until they end."""
-        self.charge(0, 0)
+        self._charge(0, 0)
         self._is_closed = True
         self._group.pop(self, None)
 
@@ -152,7 +185,17 @@ class ConnectionShare:
         self.close()
         self._drop()
 
-    def charge(self, request_size: int, response_size: int) -> None:
+    def update_sizes(self, request_size: int, unsent_size: int) -> None:
+        """Set the bytes of the open requests, and of their unsent responses."""
+        self._request_size, self._unsent_size = request_size - self._call_size, unsent_size
+        self._charge(self._request_size, unsent_size + self._reserved_size)
+
+    def reserve(self, size: int) -> None:
+        """Add the bytes of responses that are being built, or remove them if `size` is negative."""
+        self._reserved_size += size
+        self._charge(self._request_size, self._unsent_size + self._reserved_size)
+
+    def _charge(self, request_size: int, response_size: int) -> None:
         """Set the bytes that the connection holds. A full quota evicts its largest holder.
 
         Except for strangers, a small amount is free, so that small calls always have room.
@@ -175,7 +218,7 @@ class ConnectionShare:
     def count_callers(self, count: int) -> None:
         """Add admitted requests, or remove them if `count` is negative."""
         if self.is_stranger:
-            self.charge(0, 0)
+            self._charge(0, 0)
             self.is_stranger = False
         self._caller_count += count
         group = self.quotas.busy if self._caller_count else self.quotas.idle
@@ -211,7 +254,7 @@ class ConnectionShare:
 
     def _count_calls(self, count: int, size: int) -> None:
         self._call_count += count
-        self.call_size += size
+        self._call_size += size
         self.quotas.count_calls(count, size)
 
     def _reached_limit(self, size: int) -> LimitName | None:

@@ -112,7 +112,7 @@ class OpenRequests:
         self.is_writing_paused = False
         self.was_used = False
         """Set by each new request."""
-        self.request_size = self.reserved_size = self.unsent_size = 0
+        self.request_size = self.unsent_size = 0
         self.backlog: set[HttpRequest] = set()
         """The requests that have unsent bytes, or wait for room."""
         self.largest_unsent_size = 0
@@ -284,16 +284,22 @@ class HttpRequest:
 
     async def reserve(self, size: int) -> None:
         """Wait until the handler may build `size` more bytes of its response, and charge them."""
-        if self._reserved_size + size > SMALL_CALL:
+        total_size = self._reserved_size + size
+        if total_size > SMALL_CALL:
             await self._become_large()
-        self.hold(self._reserved_size + size)
+            await self._requests.share.quotas.wait_for_memory(size, partial(self.hold, total_size))
+        else:
+            self.hold(total_size)
 
     def hold(self, size: int) -> None:
-        """Set the bytes that the handler holds for its response. They count until it ends."""
-        if not self.is_answered:
-            self._requests.reserved_size += size - self._reserved_size
-            self._reserved_size = size
-            self._requests.wake()
+        """Set the bytes that the handler holds for its response, without waiting for room."""
+        if self.is_answered:
+            return
+        difference, self._reserved_size = size - self._reserved_size, size
+        self._requests.share.reserve(difference)
+        if self._is_large and not size:
+            self._is_large = False
+            self._requests.share.large_requests.release()
 
     async def _become_large(self) -> None:
         if not self._is_large:
@@ -416,6 +422,8 @@ class HttpRequest:
     def _end_handler(self, job: Job, outcome: HttpResponse | BaseException) -> None:
         """Release what the handler has held, and send its response."""
         requests = self._requests
+        if self._reserved_size or self._is_large:
+            self.hold(0)
         self.is_answered = True
         del self._handler  # or else only the garbage collector could free the request
         self._end_job(job)
@@ -426,9 +434,6 @@ class HttpRequest:
         self._end_call()
         if self._is_caller:
             requests.share.count_callers(-1)
-        if self._is_large:
-            requests.share.large_requests.release()
-        requests.reserved_size -= self._reserved_size
         if isinstance(outcome, BaseException):
             outcome = self._error_response(outcome)
         self._add_size((0 if self.is_closed else _REQUEST_SIZE) - self._size)

@@ -10,6 +10,7 @@ import pytest
 from h2.events import ResponseReceived
 from h2.settings import SettingCodes
 
+from kvstore.http_server import quotas
 from kvstore.http_server.messages import HttpResponse
 from kvstore.http_server.quotas import MAX_LARGE_REQUESTS
 from kvstore.http_server.requests import MAX_BACKLOG, HttpRequest
@@ -199,15 +200,32 @@ async def test_connection_builds_few_large_responses_at_a_time() -> None:
         assert responses.count == MAX_LARGE_REQUESTS + 1
 
 
+async def test_large_responses_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def handler(request: HttpRequest) -> HttpResponse:
+        request.admit()
+        await request.reserve(MIB)
+        return HttpResponse("text/plain", bytes(MIB))
+
+    monkeypatch.setattr(quotas, "MEMORY_TIMEOUT", 50.0)
+    async with LoopbackServer(handler, max_buffered=3 * MIB) as server, AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(connect_http2(server.port)) for _ in range(8)]
+        await asyncio.gather(*(client.read(client.request("/"), MIB) for client in clients))
+        assert not server.reached
+
+
 @pytest.mark.parametrize("path", ["/", "/?reserve"])
-async def test_largest_holder_of_responses_is_evicted(path: str) -> None:
+async def test_largest_holder_of_responses_is_evicted(
+    monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    monkeypatch.setattr(quotas, "MEMORY_TIMEOUT", 0.02)
     responses = LargeResponses()
     async with LoopbackServer(responses.handle, max_buffered=3 * MIB) as server:
         async with connect_http2(server.port) as hog, connect_http2(server.port) as client:
             for _ in range(3):
                 hog.request(path)
             await eventually(lambda: responses.count == 3)
-            await client.read(client.request("/"), MIB)
+            client.request(path)
+            await eventually(lambda: responses.count == 4)
             await hog.wait_closed()
         assert server.reached == {"unread_reply_bytes": 1}
         await eventually(lambda: holds_nothing(server))
