@@ -12,6 +12,25 @@
 
 const COMMAND_VERSION = 1;
 
+/* The keys from `start` up to `stop`. An empty `stop` means all that follow. */
+struct command_span {
+    opaque start<>;
+    opaque stop<>;
+};
+
+typedef opaque command_name<KV_KEY_MAX>;
+
+/* Some keys in each of `namespaces`, or in all namespaces if there is none. */
+struct command_rule {
+    command_name namespaces<>;
+    command_span spans<>;
+};
+
+/* The keys that the access policy lets a caller use. The size of the policy limits their number. */
+struct command_rights {
+    command_rule rules<>;
+};
+
 /* The client that sent the change. */
 struct command_origin {
     /* As in `kv_request_header`. */
@@ -23,6 +42,9 @@ struct command_origin {
        refused if a newer policy is in force by now. All ones: any policy allows it. */
     unsigned hyper policy;
     opaque name_space<KV_NAME_MAX>;
+    /* The change is refused if it names a lease that has other keys than these. Absent if it names
+       no lease, or if the policy does not restrict the caller. */
+    command_rights *lease_rights;
 };
 
 /* Kinds of commands. */

@@ -64,3 +64,13 @@ def lock_names(span: Span) -> Span | None:
     if separator and stop <= PREFIX + name + b"\x7f":  # only keys of this lock: \x7f follows ~
         return name, name + b"\0"
     return start[len(PREFIX) :], None if stop == END else stop[len(PREFIX) :]
+
+
+def lock_keys_of(names: Span) -> Span | None:
+    """Return the keys of the locks with one name or one prefix, or None if there can be none."""
+    start, stop = names
+    if SEPARATOR in start:
+        return None
+    if stop == start + b"\0":
+        return lock_key_prefix(start), PREFIX + start + b"\x7f"  # \x7f follows ~
+    return PREFIX + start, END if stop is None else PREFIX + stop

@@ -23,13 +23,14 @@ from kvstore.etcd.key_space import (
     KeySpace,
     ResultTooLargeError,
     namespaces_root,
-    to_lease_id,
     to_signed,
 )
+from kvstore.etcd.leases import EtcdLeases
 from kvstore.etcd.watches import EtcdWatches
 from kvstore.mvcc import command_results
 from kvstore.mvcc.command_results import CommandResult, RequestError
 from kvstore.mvcc.keyspace import CLUSTER, POLICY, prefix_end
+from kvstore.mvcc.leases import leases_of
 from kvstore.mvcc.log_commands import check_change
 from kvstore.mvcc.ranges import DEFAULT_LIMIT, future_revision, namespaces_page
 
@@ -61,7 +62,7 @@ MAX_UNFINISHED_RANGES: Final = 1000
 """Maximum number of ranges for which a node remembers the size of the next page."""
 
 MAX_LISTED: Final = 100
-"""Maximum number of leases or namespaces in a reply. Each needs a call to etcd."""
+"""Maximum number of namespaces in a reply. Each needs a call to etcd."""
 
 
 class EtcdStatistics(Struct, frozen=True):
@@ -97,6 +98,8 @@ class EtcdEngine:
         self._address = address
         self._gets = JoinedGets(self.call)
         self._watches = EtcdWatches(client)
+        self._leases = EtcdLeases(client, self.call, prefix)
+        self.lease_ttl, self.lease_list = self._leases.ttl, self._leases.list_after
         self._page_items: dict[tuple[bytes, kv.kv_page], int] = {}
         """The number of items to request for the next page of each range, oldest range first."""
         self._policy: kv.kv_item | None = None
@@ -251,6 +254,8 @@ class EtcdEngine:
         if origin.session:
             raise RequestError(kv.KV_SESSION_UNKNOWN, "there are no sessions with data in etcd")
         check_change(change)
+        if origin.lease_rights is not None:
+            await self._leases.authorise(leases_of(change), origin.lease_rights, deadline)
         try:
             result = await self._change(KeySpace(self._prefix, origin.name_space), change, deadline)
         except ResultTooLargeError as error:
@@ -327,16 +332,11 @@ class EtcdEngine:
     ) -> CommandResult:
         match change:
             case commands.command_change_COMMAND_LEASE_GRANT(grant=grant):
-                # etcd counts in whole seconds.
-                grant_request = pb.LeaseGrantRequest(
-                    ID=to_lease_id(grant.lease, kv.KV_INVALID), TTL=-(-grant.ttl_ms // 1000)
-                )
-                lease = await self.call(methods.LEASE_GRANT, grant_request, deadline)
-                return command_results.LeaseGranted(lease.ID, lease.TTL * 1000)
+                return await self._leases.grant(grant, deadline)
             case commands.command_change_COMMAND_LEASE_REVOKE(revoked=lease_id):
-                return await self._revoke(lease_id, deadline)
+                return await self._leases.revoke(lease_id, deadline)
             case commands.command_change_COMMAND_LEASE_KEEPALIVE(kept=lease_id):
-                return await self._keep_alive(lease_id, deadline)
+                return await self._leases.keep_alive(lease_id, deadline)
         raise TypeError(f"clients cannot send a command of kind {change.kind}")
 
     async def _compact(self, revision: int, deadline: float) -> command_results.CompactDone:
@@ -471,56 +471,7 @@ class EtcdEngine:
         self._start(self._watches.poll(keys, watch, position, end), callback)
         return partial(future_callback(end), None)
 
-    # ------------------------------------------------------------------ leases and sessions
-
-    async def _time_to_live(self, lease: int, deadline: float) -> pb.LeaseTimeToLiveResponse:
-        request = pb.LeaseTimeToLiveRequest(ID=to_lease_id(lease), keys=True)
-        return await self.call(methods.TIME_TO_LIVE, request, deadline)
-
-    async def _revoke(self, lease: int, deadline: float) -> command_results.LeaseRevoked:
-        keys = (await self._time_to_live(lease, deadline)).keys
-        roots = self._prefix.encode(), namespaces_root(self._prefix)
-        if not all(key.startswith(roots) for key in keys):
-            text = f"lease {lease} has keys outside of kvd's --prefix; use etcdctl lease revoke"
-            raise RequestError(kv.KV_DENIED, text)
-        request = pb.LeaseRevokeRequest(ID=to_lease_id(lease))
-        reply = await self.call(methods.LEASE_REVOKE, request, deadline)
-        return command_results.LeaseRevoked(reply.header.revision if keys else 0, len(keys))
-
-    async def _keep_alive(self, lease: int, deadline: float) -> command_results.LeaseKept:
-        request = pb.LeaseKeepAliveRequest(ID=to_lease_id(lease))
-        # The lease could end before the health check finds a frozen member.
-        reply = await self.client.call_urgently(methods.KEEP_ALIVE, request, deadline)
-        if not reply.TTL:
-            raise _unknown_lease(lease)
-        return command_results.LeaseKept(reply.TTL * 1000)
-
-    async def lease_ttl(self, call: ReadCall, arg: kv.kv_lease_ttl_args) -> kv.kv_lease_ttl_ok:
-        """Return the time that a lease has left, and its keys in the caller's namespace."""
-        reply = await self._time_to_live(arg.lease, call.wait_deadline)
-        if reply.TTL < 0:
-            raise _unknown_lease(arg.lease)
-        call.age_ms = 0
-        root = KeySpace(self._prefix, call.header.name_space).root
-        keys = sorted(key[len(root) :] for key in reply.keys if key.startswith(root))
-        keys = [key for key in keys if key > arg.after] if arg.keys else []
-        page = tuple(map(kv.kv_lease_key, keys[:DEFAULT_LIMIT]))
-        more = len(keys) > DEFAULT_LIMIT
-        return kv.kv_lease_ttl_ok(reply.grantedTTL * 1000, reply.TTL * 1000, page, more)
-
-    async def lease_list(self, call: ReadCall, after: int) -> kv.kv_lease_list_ok:
-        """Return leases with higher ids than `after`, also those of other programs."""
-        request = pb.LeaseLeasesRequest()
-        reply = await self.call(methods.LEASES, request, call.wait_deadline)
-        call.age_ms = 0
-        leases = sorted(lease.ID for lease in reply.leases if after < lease.ID)
-        times = [await self._time_to_live(id_, call.wait_deadline) for id_ in leases[:MAX_LISTED]]
-        infos = tuple(
-            kv.kv_lease_info(lease.ID, lease.grantedTTL * 1000, lease.TTL * 1000)
-            for lease in times
-            if lease.TTL >= 0  # it has not ended since
-        )
-        return kv.kv_lease_list_ok(infos, more=len(leases) > MAX_LISTED)
+    # ------------------------------------------------------------------ sessions
 
     async def open_session(self, _: ReadCall) -> kv.kv_session_open_ok:
         """Reject the call: with data in etcd, a change can be made twice if it is sent twice."""
@@ -534,7 +485,3 @@ def _revisions(header: pb.ResponseHeader, *, is_changed: bool) -> tuple[int, int
 
 def _only_item(keys: KeySpace, reply: pb.RangeResponse) -> kv.kv_item | None:
     return keys.item(reply.kvs[0]) if reply.kvs else None
-
-
-def _unknown_lease(lease: int) -> RequestError:
-    return RequestError(kv.KV_LEASE_UNKNOWN, f"lease {lease} does not exist; it may have expired")

@@ -16,25 +16,55 @@ oldest one of the next connection continues:
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from kvstore.engine.errors import deadline_error, disconnect_error
 from kvstore.node.fair_queue import FairQueue
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Callable
 
-    from kvstore._generated import kv
     from kvstore.engine.engine import ReadCall
-    from kvstore.mvcc.ranges import RangeRead
+
+Result_co = TypeVar("Result_co", covariant=True)
+Result = TypeVar("Result")
+
+
+class SteppedRead(Protocol[Result_co]):
+    """A read in steps, as `RangeRead` describes it."""
+
+    keys_read: int
+
+    def step(self, keys: int, /) -> bool:
+        """Read up to `keys` more keys. Return True if the read is finished."""
+
+    def result(self) -> Result_co:
+        """Return the result of the finished read."""
+
+
+class _WholeRead(Generic[Result]):
+    """A read of `key_count` keys that has only one step."""
+
+    def __init__(self, function: Callable[[], Result], key_count: int) -> None:
+        self.keys_read = 0
+        self._key_count = key_count
+        self._function = function
+
+    def step(self, _keys: int) -> bool:
+        self.keys_read = self._key_count
+        return True
+
+    def result(self) -> Result:
+        return self._function()
 
 
 @dataclass(eq=False, slots=True)
 class _Scan:
     """A range in the queue."""
 
-    read: RangeRead
-    future: asyncio.Future[kv.kv_range_ok]
+    read: SteppedRead[Any]
+    future: asyncio.Future[Any]
     call: ReadCall
 
 
@@ -50,19 +80,23 @@ class RangeScheduler:
         self._is_turn_scheduled = False
         self._queue: FairQueue[_Scan] = FairQueue()
 
-    async def read(self, read: RangeRead, call: ReadCall) -> kv.kv_range_ok:
+    async def run(self, function: Callable[[], Result], key_count: int, call: ReadCall) -> Result:
+        """Call a function that reads up to `key_count` keys or leases, once it has its turn."""
+        return await self.read(_WholeRead(function, key_count), call)
+
+    async def read(self, read: SteppedRead[Result], call: ReadCall) -> Result:
         """Read a range, and return the result.
 
         Raises `RequestError`: KV_DEADLINE, and KV_TOO_LARGE as `RangeRead.step` does.
         """
         if self._remaining_keys and self._read_step(read):
             return read.result()
-        future: asyncio.Future[kv.kv_range_ok] = self._loop.create_future()
+        future: asyncio.Future[Result] = self._loop.create_future()
         self._queue.add(call.peer, _Scan(read, future, call))
         self._schedule_turn()
         return await future
 
-    def _read_step(self, read: RangeRead) -> bool:
+    def _read_step(self, read: SteppedRead[Any]) -> bool:
         """Read as many keys as this turn allows; return True if the range is finished."""
         keys_before = read.keys_read
         try:

@@ -190,6 +190,7 @@ def as_command(
     lowest_unanswered: int = 0,
     policy: int = ANY_POLICY,
     namespace: bytes = b"",
+    lease_rights: commands.command_rights | None = None,
 ) -> commands.command:
     """Return the command for a change. By default, it has no session and no policy applies."""
     origin = commands.command_origin(
@@ -199,5 +200,6 @@ def as_command(
         lowest_unanswered=lowest_unanswered,
         policy=policy,
         name_space=namespace,
+        lease_rights=lease_rights,
     )
     return commands.command(origin=origin, change=change)
