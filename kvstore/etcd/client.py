@@ -46,6 +46,9 @@ HEDGE_DELAY: Final = 0.5
 RETRY_PAUSE: Final = 0.1
 """Seconds before the members are asked again after none of them could answer."""
 
+MAX_LIMITED_REPLY: Final = 2 * kv.KV_REPLY_MAX
+"""Bytes of a reply of etcd whose items cannot fit into one of kv.x, even without their prefixes."""
+
 _PREFIX_SIZE: Final = 5
 """Size in bytes of the prefix of a message: its first byte, and its length."""
 
@@ -54,11 +57,15 @@ _NO_PROXY: Final = pyqwest.Proxy("http://unused.invalid", no_proxy="*,0.0.0.0/0,
 
 
 class EtcdMethod(NamedTuple, Generic[Reply]):
-    """A method of etcd's API. `is_read` is true if a call changes no data, and can be repeated."""
+    """A method of etcd's API. `is_read` is true if a call changes no data, and can be repeated.
+
+    With `is_limited`, a reply of more than `MAX_LIMITED_REPLY` bytes is an error, and is not read.
+    """
 
     path: str
     reply: type[Reply]
     is_read: bool = False
+    is_limited: bool = False
 
 
 PUT: Final = EtcdMethod("KV/Put", pb.PutResponse)
@@ -323,11 +330,30 @@ class _Member:
     async def _post(
         self, method: EtcdMethod[Any], message: bytes, deadline: float | None, headers: Headers
     ) -> bytes:
+        if method.is_limited:
+            limited = pyqwest.Request("POST", self._url + method.path, headers, _frame(message))
+            return await self._wait(self._read_limited(limited), deadline)
         client = pyqwest.Client(self._connect())
         request = client.post(self._url + method.path, headers, _frame(message))
         response: FullResponse = await self._wait(request, deadline)
         _check_status(response)
         return response.content[_PREFIX_SIZE:]
+
+    async def _read_limited(self, request: pyqwest.Request) -> bytes:
+        """Return the reply to a unary call. Stop reading as soon as it is known to be too long."""
+        response = await self._connect().execute(request)
+        try:
+            received = bytearray()
+            async for chunk in response.content:
+                received += chunk
+                is_grpc = response.status == HTTPStatus.OK and len(received) >= _PREFIX_SIZE
+                if is_grpc and int.from_bytes(received[1:_PREFIX_SIZE]) > MAX_LIMITED_REPLY:
+                    text = f"the result from etcd is over {kv.KV_REPLY_MAX} bytes"
+                    raise NodeError(kv.KV_TOO_LARGE, text, executed=kv.KV_EXECUTED_UNKNOWN)
+            _check_status(response)
+            return bytes(received[_PREFIX_SIZE:])
+        finally:
+            await response.aclose()
 
     async def stream(
         self, method: EtcdMethod[Reply], message: Message, token: str

@@ -61,6 +61,9 @@ FIRST_PAGE_ITEMS: Final = 64
 MAX_UNFINISHED_RANGES: Final = 1000
 """Maximum number of ranges for which a node remembers the size of the next page."""
 
+MAX_LIMITED_CALLS: Final = 8
+"""Maximum number of changes in flight that return items. Each may take some megabytes."""
+
 MAX_LISTED: Final = 100
 """Maximum number of namespaces in a reply. Each needs a call to etcd."""
 
@@ -97,6 +100,7 @@ class EtcdEngine:
         self._prefix = prefix
         self._address = address
         self._gets = JoinedGets(self.call)
+        self._limited_calls = asyncio.Semaphore(MAX_LIMITED_CALLS)
         self._watches = EtcdWatches(client)
         self._leases = EtcdLeases(client, self.call, prefix)
         self.lease_ttl, self.lease_list = self._leases.ttl, self._leases.list_after
@@ -307,11 +311,12 @@ class EtcdEngine:
                 return command_results.PutDone(put_reply.header.revision, keys.previous(put_reply))
             case commands.command_change_COMMAND_DELETE(deletion=deletion):
                 request = keys.delete(deletion)
-                deleted = await self.call(methods.DELETE_RANGE, request, deadline)
+                call = self._call_limited if deletion.flags & kv.KV_PREVIOUS else self.call
+                deleted = await call(methods.DELETE_RANGE, request, deadline)
                 revisions = _revisions(deleted.header, is_changed=deleted.deleted > 0)
                 return command_results.DeleteDone(*revisions, keys.delete_result(deleted))
             case commands.command_change_COMMAND_TXN(txn=txn):
-                reply = await self.call(methods.TXN, keys.txn(txn), deadline)
+                reply = await self._call_txn(keys.txn(txn), deadline)
                 is_changed = any(
                     response.HasField("response_put") or response.response_delete_range.deleted
                     for response in reply.responses
@@ -326,6 +331,22 @@ class EtcdEngine:
             case commands.command_change_COMMAND_COMPACT(revision=revision):
                 return await self._compact(revision, deadline)
         return await self._change_lease(change, deadline)
+
+    async def _call_txn(self, request: pb.TxnRequest, deadline: float) -> pb.TxnResponse:
+        operations = (*request.success, *request.failure)
+        is_range = [op.HasField("request_range") for op in operations]
+        returns_items = any(is_range) or any(
+            op.request_put.prev_kv or op.request_delete_range.prev_kv for op in operations
+        )
+        call = self._call_limited if returns_items else self.call
+        return await call(methods.READ_TXN if all(is_range) else methods.TXN, request, deadline)
+
+    async def _call_limited(
+        self, method: EtcdMethod[Reply], request: Message, deadline: float
+    ) -> Reply:
+        """Make a change that returns items. etcd does not limit their size, so this node must."""
+        async with self._limited_calls:
+            return await self.call(method._replace(is_limited=True), request, deadline)
 
     async def _change_lease(
         self, change: commands.command_change, deadline: float

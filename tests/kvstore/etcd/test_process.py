@@ -17,7 +17,7 @@ from kvstore._generated import kv
 from kvstore.etcd.engine import FIRST_PAGE_ITEMS
 from kvstore.server.options import parse
 from tests.certificates import authority
-from tests.kvstore.changes import range_op
+from tests.kvstore.changes import delete_op, put_op, range_op, single, txn_op
 from tests.kvstore.cluster import kvctl, run_in_threads, within
 from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd, StartEtcd
 from tests.kvstore.service.calls import arguments
@@ -113,6 +113,16 @@ def test_change_with_too_large_result_is_reported(etcd: EtcdCluster, node: EtcdK
                 store.delete(prefix=prefix, previous=True)
             assert excinfo.value.may_have_executed
             assert not list(store.range(prefix=prefix))
+
+
+def test_huge_result_of_transaction_is_not_read(node: EtcdKvd) -> None:
+    reads = txn_op(*[range_op(single(b"huge"))] * 100)
+    with node.calls() as client:
+        client.KV_PUT(arguments("KV_PUT", put=put_op(b"huge", bytes(1_000_000))))
+        result = client.KV_TXN(arguments("KV_TXN", txn=reads)).result
+        client.KV_DELETE(arguments("KV_DELETE", deletion=delete_op(single(b"huge"))))
+    assert (result.code, result.error.executed) == (kv.KV_TOO_LARGE, kv.KV_EXECUTED_NO)
+    assert "the result from etcd is over" in result.error.message
 
 
 def test_value_above_the_request_limit_of_etcd_is_rejected(node: EtcdKvd) -> None:
