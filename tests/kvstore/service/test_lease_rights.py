@@ -87,14 +87,19 @@ def code(client: Calls, procedure: str, **fields: Any) -> int:
     return int(call(client, procedure, **fields).code)
 
 
-@pytest.fixture(scope="module", params=["follower", pytest.param("etcd", marks=pytest.mark.slow)])
+_SLOW_NODES = [pytest.param(name, marks=pytest.mark.slow) for name in ("follower", "etcd")]
+
+
+@pytest.fixture(scope="module", params=["single", *_SLOW_NODES])
 def callers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callers]:
     directory = tmp_path_factory.mktemp("nodes")
     with ExitStack() as stack:
         node: Kvd
-        if request.param == "etcd":
+        if request.param == "single":
+            node = stack.enter_context(Kvd(directory, "--nfs"))
+        elif request.param == "etcd":
             node = stack.enter_context(EtcdKvd(stack.enter_context(EtcdCluster(directory))))
         else:
             cluster = stack.enter_context(Cluster(directory, "--nfs", count=2))
