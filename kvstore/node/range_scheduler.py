@@ -16,7 +16,7 @@ oldest one of the next connection continues:
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 from kvstore.engine.errors import deadline_error, disconnect_error
 from kvstore.node.fair_queue import FairQueue
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
     from kvstore.engine.engine import ReadCall
 
+_BYTES_PER_KEY: Final = 2048
+"""Bytes of a reply that take about as long to send as a key takes to read."""
+
 Result_co = TypeVar("Result_co", covariant=True)
 Result = TypeVar("Result")
 
@@ -35,6 +38,7 @@ class SteppedRead(Protocol[Result_co]):
     """A read in steps, as `RangeRead` describes it."""
 
     keys_read: int
+    size: int
 
     def step(self, keys: int, /) -> bool:
         """Read up to `keys` more keys. Return True if the read is finished."""
@@ -47,7 +51,7 @@ class _WholeRead(Generic[Result]):
     """A read of `key_count` keys that has only one step."""
 
     def __init__(self, function: Callable[[], Result], key_count: int) -> None:
-        self.keys_read = 0
+        self.keys_read = self.size = 0
         self._key_count = key_count
         self._function = function
 
@@ -90,7 +94,7 @@ class RangeScheduler:
         Raises `RequestError`: KV_DEADLINE, and KV_TOO_LARGE as `RangeRead.step` does.
         """
         if self._remaining_keys and self._read_step(read):
-            return read.result()
+            return self._finish(read)
         future: asyncio.Future[Result] = self._loop.create_future()
         self._queue.add(call.peer, _Scan(read, future, call))
         self._schedule_turn()
@@ -107,6 +111,12 @@ class RangeScheduler:
                 self._remaining_keys - max(read.keys_read - keys_before, 1), 0
             )
             self._schedule_turn()
+
+    def _finish(self, read: SteppedRead[Result]) -> Result:
+        """Return the result of a read, and charge for the reply that will copy it."""
+        result = read.result()
+        self._remaining_keys = max(self._remaining_keys - read.size // _BYTES_PER_KEY, 0)
+        return result
 
     def _schedule_turn(self) -> None:
         if not self._is_turn_scheduled:
@@ -133,6 +143,6 @@ class RangeScheduler:
         else:
             try:
                 if self._read_step(scan.read):
-                    scan.future.set_result(scan.read.result())
+                    scan.future.set_result(self._finish(scan.read))
             except Exception as error:  # noqa: BLE001 (passed to the caller, who is waiting)
                 scan.future.set_exception(error)

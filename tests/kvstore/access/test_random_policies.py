@@ -17,7 +17,6 @@ from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.kvstore.etcd_api.nodes import ApiNode
 from tests.ports import free_ports
 
-
 SEED = 2
 """A seed that finds each mutant within two policies, so the quick run covers their rules."""
 
