@@ -47,7 +47,8 @@ class JoinedGets:
     async def _run(self) -> None:
         while gets := self._pending[:MAX_JOINED]:
             del self._pending[:MAX_JOINED]
-            ranges = [pb.RequestOp(request_range=pb.RangeRequest(key=get.key)) for get in gets]
+            keys = dict.fromkeys(get.key for get in gets)  # each once, as its value may be large
+            ranges = [pb.RequestOp(request_range=pb.RangeRequest(key=key)) for key in keys]
             deadline = max(get.deadline for get in gets)
             try:
                 reply = await self._call(READ_TXN, pb.TxnRequest(success=ranges), deadline)
@@ -55,5 +56,6 @@ class JoinedGets:
                 for get in gets:
                     get.callback(error)
             else:
-                for get, response in zip(gets, reply.responses, strict=True):
-                    get.callback(response.response_range)
+                responses = dict(zip(keys, reply.responses, strict=True))
+                for get in gets:
+                    get.callback(responses[get.key].response_range)

@@ -14,6 +14,7 @@ from kvstore.config import EngineConfig
 from kvstore.etcd import EtcdOptions
 from kvstore.etcd.client import LEASE_GRANT, EtcdClient, EtcdMethod
 from kvstore.etcd.engine import EtcdEngine
+from kvstore.etcd.joined_gets import JoinedGet, JoinedGets
 from kvstore.mvcc.command_results import CommandResult, LeaseKept
 from tests.kvstore.changes import as_command, keepalive
 from tests.kvstore.etcd.cluster import StartEtcd
@@ -58,6 +59,24 @@ async def test_renewal_waits_for_slow_member(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr("kvstore.etcd.client.HEDGE_DELAY", 0.0)
     assert await renew(client, 7) == LeaseKept(5000)
     assert endpoints == ["", "b:1", "c:1"]
+
+
+async def test_joined_gets_read_each_key_once() -> None:
+    read_keys: list[bytes] = []
+    replies: list[Any] = []
+
+    async def call(_method: object, request: pb.TxnRequest, _deadline: float) -> pb.TxnResponse:
+        read_keys.extend(op.request_range.key for op in request.success)
+        ranges = (pb.RangeResponse(kvs=[pb.KeyValue(key=key)]) for key in read_keys)
+        return pb.TxnResponse(responses=[pb.ResponseOp(response_range=r) for r in ranges])
+
+    gets = JoinedGets(call)
+    for key in (b"a", b"b", b"a"):
+        gets.add(JoinedGet(key, soon(), replies.append))
+    assert gets.task is not None
+    await gets.task
+    assert read_keys == [b"a", b"b"]
+    assert [reply.kvs[0].key for reply in replies] == [b"a", b"b", b"a"]
 
 
 async def test_canceled_policy_watch_is_reopened(monkeypatch: pytest.MonkeyPatch) -> None:
