@@ -87,6 +87,9 @@ class Client:
     def check_token(self) -> None:
         pass
 
+    async def reserve(self, size: int) -> None:
+        self.hold(self.charged_size + size)
+
     def hold(self, size: int) -> None:
         self.charged_size = size
         self.max_charged_size = max(self.max_charged_size, self.charged_size)

@@ -34,5 +34,6 @@ def documented(name: str) -> tuple[int, ...]:
     return numbers_in(ROWS.get(name) or ROWS[f"`{name}`"])
 
 
-_, FILES, FILES_WITH_WORKERS = numbers_in(re.findall(r"For .* open files.*workers\]", SECTION)[0])
+_, *_RPC_FILES, _HTTP_FILES = numbers_in(re.findall(r"(?s)For 4,096 .*? more\.", SECTION)[0])
+FILES, FILES_WITH_WORKERS = (files + _HTTP_FILES for files in _RPC_FILES)  # with --http-port
 """The numbers of open files that a node needs."""
