@@ -14,6 +14,7 @@ from kvstore.http_server.messages import (
     HttpError,
     HttpResponse,
     parse_headers,
+    split_output,
     text_response,
 )
 
@@ -29,7 +30,7 @@ class Http1:
         self._requests = requests
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD)
         self._request: HttpRequest | None = None
-        self._output: deque[bytes | memoryview] = deque()
+        self._output: deque[bytes] = deque()
         self._output_size = 0
         self._is_last = False
         """True if no request may follow the current one."""
@@ -141,7 +142,7 @@ class Http1:
 
     def _send_event(self, event: h11.Event) -> None:
         for data in self._http.send_with_data_passthrough(event) or ():
-            self._output.append(data)
+            self._output += split_output(data)
             self._output_size += len(data)
 
     def output(self) -> bytes:
@@ -152,7 +153,7 @@ class Http1:
         while self._output and room:
             part = self._output.popleft()
             if len(part) > room:
-                self._output.appendleft(memoryview(part)[room:])
+                self._output.appendleft(part[room:])
                 part = part[:room]
             parts.append(part)
             room -= len(part)
@@ -182,3 +183,7 @@ class Http1:
     def stop(self, refused_paths: frozenset[str]) -> None:
         self._is_last = True
         self.is_finished |= self._request is None
+
+    def close(self) -> None:
+        self._output.clear()
+        self._requests.close_all()

@@ -84,6 +84,9 @@ class Framing(Protocol):
     def abort(self, request: HttpRequest) -> None:
         """Close a request without the rest of its response."""
 
+    def close(self) -> None:
+        """Close all requests, and free the output now instead of at the next garbage collection."""
+
 
 class OpenRequests:
     """The requests of one connection, their jobs and their memory.

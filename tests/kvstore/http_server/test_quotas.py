@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
-from contextlib import AsyncExitStack, suppress
+import tracemalloc
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
 
 import pytest
 from h2.events import ResponseReceived
@@ -26,6 +29,18 @@ MIB = 1 << 20
 async def is_served(client: Http2Client, path: str = "/echo") -> bool:
     status, _, _ = await client.response(client.request(path))
     return status == "200"
+
+
+@contextmanager
+def traced_memory() -> Iterator[Callable[[], int]]:
+    """Yield a function that returns the bytes that the block holds, garbage included."""
+    gc.disable()
+    tracemalloc.start()
+    try:
+        yield lambda: tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+        gc.enable()
 
 
 async def probe(port: int) -> int:
@@ -198,6 +213,26 @@ async def test_connection_builds_few_large_responses_at_a_time() -> None:
         await eventually(lambda: responses.count > MAX_LARGE_REQUESTS)
         await client.ping()
         assert responses.count == MAX_LARGE_REQUESTS + 1
+
+
+@pytest.mark.parametrize("ending", ["read most", "disconnect"])
+async def test_memory_is_free_once_it_is_not_charged(ending: str) -> None:
+    async def handler(request: HttpRequest) -> HttpResponse:
+        request.admit()
+        return HttpResponse("text/plain", bytes(2 * MIB))
+
+    async with LoopbackServer(handler) as server, connect_http2(server.port) as client:
+        with traced_memory() as memory_size:
+            stream_id = client.request("/")
+            await client.read(stream_id, 1)
+            assert memory_size() > MIB
+            if ending == "disconnect":
+                client.close()
+                await eventually(lambda: holds_nothing(server))
+            else:
+                for _ in range(28):
+                    await client.read(stream_id, MIB // 16)
+            assert memory_size() < MIB
 
 
 async def test_large_responses_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
