@@ -21,6 +21,7 @@ from kvstore.etcd_api.translation import (
     add_items,
     error_for_code,
     fill_header,
+    fill_item,
     key_range,
     packed_size,
     range_op,
@@ -28,6 +29,7 @@ from kvstore.etcd_api.translation import (
 )
 from kvstore.mvcc.ranges import count_op, has_filters, merge_items, sort_items
 from kvstore.service.in_process_calls import HEADER
+from rpcgen_py.runtime.transport.asyncio_handlers import SMALL_CALL
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -92,9 +94,10 @@ async def _get(
     response = pb.RangeResponse()
     fill_header(response.header, reply.header)  # the reply has the revision at which it was read
     if reply.result.code == kv.KV_OK:
-        items = (reply.result.item,)
-        await context.reserve(packed_size(items))
-        add_items(response.kvs, items)
+        item = reply.result.item
+        if len(item.value) > SMALL_CALL:
+            await context.reserve(len(item.value))
+        fill_item(response.kvs.add(), item)
         response.count = 1
     return response
 
