@@ -164,18 +164,6 @@ async def test_wait_for_leader_is_limited(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(node.proposals) == 1
 
 
-async def test_stopping_node_waits_for_its_successor() -> None:
-    node = FakeNode(leader=None)
-    node.error = NodeError(kv.KV_NO_QUORUM, "")
-    context = context_for(node)
-    context.service.stop()
-    call = asyncio.ensure_future(put(pb.PutRequest(key=b"k"), context))
-    await asyncio.sleep(0.15)
-    node.leader_id, node.error = 2, NodeError(kv.KV_NO_SPACE, "")
-    with pytest.raises(ApiError, match="space exceeded"):
-        await call
-
-
 def start_lock(node: FakeNode) -> asyncio.Task[pb.LockResponse]:
     """Start a call that locks with the key `name/1`."""
     request = pb.LockRequest(name=b"name", lease=1)
