@@ -7,16 +7,19 @@ import shutil
 import sys
 import time
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.client import reads
+from kvstore.client.admin import prove_cluster_key
 from kvstore.client.connect import parse_store_arguments
 from kvstore.client.sync_driver import FlowDriver
 from kvstore.dev.directory import ClusterError, ClusterMismatchError, create_certificates
 from kvstore.errors import KvError
+from kvstore.peers.cluster_key import ClusterKeyError, default_key_file, read_key
 from kvstore.service.status import STATUS_PAGE
 from rpcgen_py.runtime.address import Address
 from rpcgen_py.runtime.errors import RpcError
@@ -30,6 +33,7 @@ if TYPE_CHECKING:
 
     from kvstore.client.results import StatusReply
     from kvstore.dev.directory import ClusterDirectory, LocalNode
+    from rpcgen_py.runtime.transport.connection import Connection
 
 FIRST_PORT: Final = 9001
 MAX_NODES: Final = 9
@@ -59,6 +63,8 @@ class StartOptions(NamedTuple):
     """A command to run each node under, such as `taskset -c 1`."""
     timeout: float = 30.0
     """Seconds to wait for a leader."""
+    key_file: Path | None = None
+    """The file with the cluster key, if it is not the default one."""
 
 
 class NodeState(NamedTuple):
@@ -106,7 +112,7 @@ def start(
                 started_nodes.append(node)
                 peers = [peer for peer in nodes if peer != node]
                 launch(node, sockets[node.port], peers, options)
-            nodes = _await_leader(nodes, options.timeout, report)
+            nodes = _await_leader(nodes, options, report)
             if options.rpcbind:
                 _report_registration(nodes, report)
         except BaseException:
@@ -231,6 +237,8 @@ def launch(
     ]
     if addresses := [f"{peer.id}@{peer.address}" for peer in peers]:
         command.append(f"--peers={','.join(addresses)}")
+    if options.key_file is not None:
+        command.append(f"--cluster-key-file={options.key_file.absolute()}")
     if (tls := node.tls("node")) is not None:
         command += [f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}"]
     with listen_on_free_ports(
@@ -245,10 +253,10 @@ def launch(
 
 
 def _await_leader(
-    nodes: Sequence[LocalNode], timeout: float, report: Callable[[str], None]
+    nodes: Sequence[LocalNode], options: StartOptions, report: Callable[[str], None]
 ) -> list[LocalNode]:
     """Wait until the nodes have a leader. Return the nodes that are still members."""
-    start_time = time.monotonic()
+    start_time, timeout = time.monotonic(), options.timeout
     report("waiting for a leader")
     while True:
         exited_nodes = [node for node in nodes if node.pid() is None]
@@ -257,7 +265,7 @@ def _await_leader(
         for node in exited_nodes:
             if node in nodes:
                 raise ClusterError(f"node {node.id} exited: {_last_log_line(node)}; see {node.log}")
-        states = node_states(nodes, timeout=1.0)
+        states = node_states(nodes, timeout=1.0, key_file=options.key_file)
         leader = _agreed_leader(states)
         urls = [_status_page_url(state.reply) for state in states if state.reply is not None]
         if leader is not None and all(urls):  # a starting node reports its status page last
@@ -322,12 +330,28 @@ def _last_log_line(node: LocalNode) -> str:
     return next((line for line in reversed(lines) if line.strip()), "no output")
 
 
-def node_states(nodes: Sequence[LocalNode], *, timeout: float) -> list[NodeState]:
-    """Return the state of each node, waiting up to `timeout` seconds for each."""
-    return [_state(node, timeout) for node in nodes]
+def node_states(
+    nodes: Sequence[LocalNode], *, timeout: float, key_file: Path | None = None
+) -> list[NodeState]:
+    """Return the state of each node, waiting up to `timeout` seconds for each.
+
+    If the policy denies this, use the cluster key in `key_file`, or else the default one.
+    """
+    return [_state(node, timeout, key_file or default_key_file()) for node in nodes]
 
 
-def _state(node: LocalNode, timeout: float) -> NodeState:
+def _prove_key(key_file: Path, connection: Connection, timeout: float) -> bool:
+    """Become an operator on this connection. Return False if the key is unreadable or wrong."""
+    try:
+        key = read_key(key_file)
+    except (ClusterKeyError, OSError):
+        return False
+    return prove_cluster_key(
+        key, lambda procedure, packed: connection.call(procedure, packed, timeout)
+    )
+
+
+def _state(node: LocalNode, timeout: float, key_file: Path | None) -> NodeState:
     pid = node.pid()
     if node.is_removed:
         return NodeState(node, pid, reply=None, latency=0.0, error=_removal_message(node))
@@ -336,6 +360,8 @@ def _state(node: LocalNode, timeout: float) -> NodeState:
     start_time = time.monotonic()
     try:
         addresses, _, settings = parse_store_arguments(node.address, tls=node.tls("client"))
+        if key_file is not None:
+            settings = settings._replace(gain_permission=partial(_prove_key, key_file))
         with closing(FlowDriver(addresses, settings)) as driver:
             driver.run(reads.status(), timeout)  # connect first, so that it is not timed
             start_time = time.monotonic()

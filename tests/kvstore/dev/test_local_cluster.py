@@ -148,6 +148,19 @@ def test_start_restarts_killed_node(directory: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("has_own_key", [False, True])
+def test_policy_does_not_hide_nodes(directory: Path, tmp_path: Path, *, has_own_key: bool) -> None:
+    key = [f"--cluster-key-file={tmp_path}/key"] if has_own_key else []
+    port = f"--port={free_ports(1)[0]}"
+    assert cluster(directory, "start", "-n", "1", port, *key).returncode == 0
+    server = ClusterDirectory(directory).nodes()[0].address
+    policy = kvctl(*key, "--timeout=60", "policy", "set", "-", server=server, stdin=b"# nobody")
+    assert policy.returncode == 0
+    assert cluster(directory, "status", *key).returncode == 0
+    assert cluster(directory, "start", *key).returncode == 0
+
+
+@pytest.mark.slow
 def test_stop_ignores_reused_pid(directory: Path) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
     assert cluster(directory, "stop").returncode == 0
