@@ -112,7 +112,8 @@ class Http1:
 
     def start_stream(self, request: HttpRequest, content_type: str) -> None:
         self._is_last = True
-        self._send_head(HttpResponse(content_type, b""), is_stream=True)
+        headers = {"X-Accel-Buffering": "no"}  # or nginx holds back the parts
+        self._send_head(HttpResponse(content_type, b"", headers=headers), is_stream=True)
 
     def send(self, request: HttpRequest, data: bytes) -> None:
         self._send_event(h11.Data(data=data))  # some clients need each part in a chunk of its own

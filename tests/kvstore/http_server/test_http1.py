@@ -95,7 +95,9 @@ async def test_stream_sends_chunks_until_client_disconnects(junk: bytes) -> None
     async with serving(stream.handle) as port:
         reader, writer = await asyncio.open_connection("localhost", port)
         writer.write(b"POST / HTTP/1.1\r\n" + HOST + b"\r\n" + junk)
-        assert (await reader.readuntil(b"two\r\n")).endswith(b"\r\n\r\n3\r\none\r\n3\r\ntwo\r\n")
+        response = await reader.readuntil(b"two\r\n")
+        assert response.endswith(b"\r\n\r\n3\r\none\r\n3\r\ntwo\r\n")
+        assert b"\r\nX-Accel-Buffering: no\r\n" in response
         assert not stream.has_ended.is_set()
         writer.close()
         await stream.has_ended.wait()
