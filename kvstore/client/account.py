@@ -26,8 +26,16 @@ class Account:
         """Check the arguments. Raises `InvalidRequestError`."""
         if not (user and isinstance(user, str)):
             raise InvalidRequestError("the user is missing; name the account of the password")
-        if not (password and isinstance(password, str)):
-            raise InvalidRequestError(f"user {user!r}: the password is missing; pass it as text")
+        if ":" in user:  # do not quote it: the rest is probably the password
+            raise InvalidRequestError(
+                'user: a name cannot contain ":"; write user="NAME", password="PASSWORD"'
+            )
+        if not password:
+            raise InvalidRequestError(f"user {user!r}: the password is missing; pass password=")
+        if not isinstance(password, str):
+            raise InvalidRequestError(
+                f"user {user!r}: the password must be text (str), not {type(password).__name__}"
+            )
         try:
             self._arguments = _LOGIN.pack_args(admin.admin_login_args(_HEADER, user, password))
         except XdrError:  # its text may quote the password

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
+import shlex
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from select import select
 from typing import Any
 from unittest.mock import Mock
 
@@ -18,7 +21,8 @@ from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import InvalidRequestError, PermissionDeniedError
 from kvstore.service.accounts import hash_password
 from tests.certificates import authority
-from tests.kvstore.cluster import Cluster, Kvd, kvctl, tls_flags, within
+from tests.kvstore.cluster import Cluster, Kvd, kvctl, started, tls_flags, within
+from tests.network_namespaces import command
 
 LOGIN: dict[str, Any] = {"user": "app", "password": "a:secret", "timeout": 60}
 PUBLIC_STATUS = '[[allow]]\noperations = ["status"]\n'
@@ -86,6 +90,75 @@ def test_kvctl_asks_for_password_once(node: Kvd, monkeypatch: pytest.MonkeyPatch
     servers = f"--server={node.server},127.0.0.1:{node.port}"
     assert main([servers, "--user=app", "status"]) == ExitCode.SUCCESS
     getpass.assert_called_once_with("Password for app: ")
+
+
+def test_kvctl_asks_at_terminal_if_input_is_a_pipe(node: Kvd) -> None:
+    user, terminal = os.openpty()
+    words = (command("kvctl"), f"--server={node.server}", "--timeout=60", "--user=app")
+    script = f"echo v | {shlex.join(map(str, words))} put app/piped"
+    try:
+        with started(
+            "setsid", "--ctty", "--wait", "sh", "-c", script, stdin=terminal, stderr=terminal
+        ) as process:
+            assert select([user], [], [], 60)[0]
+            assert os.read(user, 100).startswith(b"Password for app:")
+            os.write(user, b"a:secret\n")
+            assert process.wait(60) == ExitCode.SUCCESS
+    finally:
+        os.close(terminal)
+        os.close(user)
+
+
+def test_whoami_shows_account(node: Kvd, capfd: pytest.CaptureFixture[str]) -> None:
+    main([f"--server={node.server}", "--timeout=60", "--user=app:a:secret", "whoami"])
+    words = capfd.readouterr().out.split()
+    assert words[:2] == ["account:", "app"]
+    assert "verified:" not in words
+
+
+def test_policy_test_suggests_account(capfd: pytest.CaptureFixture[str]) -> None:
+    assert main(["policy", "test", "no-such-user", "read", "k"]) == ExitCode.USAGE
+    assert "account:no-such-user" in capfd.readouterr().err
+
+
+def test_short_password_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    getpass = Mock(return_value="short")
+    monkeypatch.setattr("getpass.getpass", getpass)
+    monkeypatch.setattr("sys.stdin", Mock(isatty=lambda: True))
+    assert main(["policy", "password"]) == ExitCode.USAGE
+    getpass.assert_called_once()
+
+
+def test_denied_lease_is_named_in_hex(node: Kvd, capfd: pytest.CaptureFixture[str]) -> None:
+    node.set_policy('[[allow]]\noperations = ["write", "lease"]\n')
+    lease = node.ctl("lease", "grant", "600").split()[1].decode()
+    node.ctl("put", "other", "1", f"--lease={lease}")
+    node.set_policy(policy())
+    account = [f"--server={node.server}", "--timeout=60", "--user=app:a:secret"]
+    main([*account, "lease", "revoke", lease])
+    assert f"lease {lease} has keys" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("server", "account", "message"),
+    [
+        ("localhost:9001", {"user": "app:secret"}, "password="),
+        ("localhost:9001", {"user": "app", "password": b"secret"}, "must be text"),
+        ("app:secret@localhost:9001", {}, "user= and password="),
+        ("app:secret,1@localhost", {}, "user= and password="),
+    ],
+)
+def test_error_hides_password(server: str, account: dict[str, Any], message: str) -> None:
+    with pytest.raises(InvalidRequestError, match=message) as error:
+        kvstore.connect(server, **account)
+    assert "secret" not in str(error.value)
+
+
+def test_kvctl_hides_password_in_address(capfd: pytest.CaptureFixture[str]) -> None:
+    assert main(["--server=app:secret@localhost:9001", "status"]) == ExitCode.USAGE
+    message = capfd.readouterr().err
+    assert "--user=NAME" in message
+    assert "secret" not in message
 
 
 def test_connect_reads_account_from_environment(node: Kvd, monkeypatch: pytest.MonkeyPatch) -> None:
