@@ -34,6 +34,8 @@ class Http1:
         self._output_size = 0
         self._is_last = False
         """True if no request may follow the current one."""
+        self._is_head = False
+        """True if the current request has the method HEAD, even if it is invalid."""
 
     # ------------------------------------------------------------------ requests
 
@@ -79,6 +81,7 @@ class Http1:
         return True
 
     def _open(self, head: h11.Request) -> None:
+        self._is_head = head.method == b"HEAD"
         if not head.http_version.startswith(b"1."):
             raise HttpError(505, "use HTTP/1.1; HTTP/2 needs the package ngh2 on the node")
         headers, size = parse_headers(head.headers)
@@ -125,11 +128,11 @@ class Http1:
                 self.send(request, response.body)
             self._send_event(h11.EndOfMessage())
         else:
-            self._send_response(response, has_body=request.method != "HEAD")
+            self._send_response(response)
 
-    def _send_response(self, response: HttpResponse, *, has_body: bool = True) -> None:
+    def _send_response(self, response: HttpResponse) -> None:
         self._send_head(response, is_stream=False)
-        if has_body:
+        if not self._is_head:
             self._send_event(h11.Data(data=response.body))
         self._send_event(h11.EndOfMessage())
 
@@ -166,7 +169,7 @@ class Http1:
     def _finish(self, request: HttpRequest) -> None:
         """Close a request that has been answered, and go on with the next one."""
         request.close()
-        self._request = None
+        self._request, self._is_head = None, False
         if self._is_last or not (self._http.our_state is self._http.their_state is h11.DONE):
             self.is_finished = True
         else:

@@ -44,6 +44,7 @@ async def status_of(port: int, request: bytes) -> bytes:
             + b"Content-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
             b"400",
         ),
+        (b"HEAD / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\nx\r\n", b"400"),
         (b"GET /livez HTTP/1.0\r\n\r\n", b"200"),
     ],
     ids=[
@@ -55,6 +56,7 @@ async def status_of(port: int, request: bytes) -> bytes:
         "invalid-chunk",
         "long-body",
         "two-lengths",
+        "invalid-head",
         "http-1.0",
     ],
 )
