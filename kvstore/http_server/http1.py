@@ -61,7 +61,7 @@ class Http1:
         if request.is_complete and request.is_long_poll and data:
             data.clear()  # only a connection that reads notices when the client leaves
             self._is_last = True
-        return not request.is_complete and len(request.buffer) < request.window
+        return _needs_body(request)
 
     def _parse_event(self, data: bytearray) -> bool:
         """Handle the next part of a request. Return False if more data must arrive first."""
@@ -102,8 +102,10 @@ class Http1:
         request = self._request
         if request is None:
             self.is_finished = True
-        elif request.is_long_poll or (request.is_transferring and not request.is_answered):
+        elif request.is_long_poll:
             self.abort(request)
+        elif request.is_transferring and not request.is_answered and _needs_body(request):
+            self.abort(request)  # the rest of its body will never come
 
     def acknowledge(self, request: HttpRequest, size: int) -> None:
         """Do nothing, because `parse` looks at the buffer of the request."""
@@ -191,3 +193,8 @@ class Http1:
     def close(self) -> None:
         self._output.clear()
         self._requests.close_all()
+
+
+def _needs_body(request: HttpRequest) -> bool:
+    """Return whether a request lacks a part of its body, and has room for it."""
+    return not request.is_complete and len(request.buffer) < request.window

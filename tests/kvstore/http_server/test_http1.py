@@ -117,6 +117,19 @@ async def test_client_that_stops_sending_gets_its_responses() -> None:
         writer.close()
 
 
+@pytest.mark.parametrize("size", [10, 10_000, 70_000, 900_000])
+async def test_body_is_read_after_client_has_stopped_sending(size: int) -> None:
+    async with serving(echo) as port:
+        reader, writer = await asyncio.open_connection("localhost", port)
+        head = b"POST / HTTP/1.1\r\n%bExpect: 100-continue\r\nContent-Length: %d\r\n\r\n"
+        writer.write(head % (HOST, size))
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(bytes(size))
+        writer.write_eof()
+        assert (await reader.read()).endswith(b"POST / " + bytes(size))
+        writer.close()
+
+
 async def test_handler_failure_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
