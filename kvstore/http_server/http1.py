@@ -84,6 +84,8 @@ class Http1:
         self._is_head = head.method == b"HEAD"
         if not head.http_version.startswith(b"1."):
             raise HttpError(505, "use HTTP/1.1; HTTP/2 needs the package ngh2 on the node")
+        if head.method == b"CONNECT":  # a response with the status 200 would start a tunnel
+            raise HttpError(501, "CONNECT: this server is not a proxy")
         headers, size = parse_headers(head.headers)
         if {"content-length", "transfer-encoding"} <= headers.keys():
             # A proxy could disagree with this server about the end of the request (RFC 9112 §6.1).

@@ -45,6 +45,7 @@ async def status_of(port: int, request: bytes) -> bytes:
             b"400",
         ),
         (b"HEAD / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\nx\r\n", b"400"),
+        (b"CONNECT / HTTP/1.1\r\n" + HOST + b"\r\n", b"501"),
         (b"GET /livez HTTP/1.0\r\n\r\n", b"200"),
     ],
     ids=[
@@ -57,6 +58,7 @@ async def status_of(port: int, request: bytes) -> bytes:
         "long-body",
         "two-lengths",
         "invalid-head",
+        "connect",
         "http-1.0",
     ],
 )
