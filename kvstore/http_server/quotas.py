@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 log = rate_limited_logger(__name__)
 
 MAX_LARGE_REQUESTS: Final = 4
-"""Maximum number of requests on one connection that receive or build a large body at a time."""
+"""Maximum number of large bodies, and of large responses, that a connection works on at a time.
+
+They count separately. A body waits for a call to end, which may first have to build its response.
+"""
 
 STRANGER_DIVISOR: Final = 4
 """The memory quota of strangers is smaller than the others by this factor."""
@@ -156,7 +159,8 @@ class ConnectionShare:
 
     def __init__(self, quotas: ServerQuotas, peer: Peer, drop: Callable[[], None]) -> None:
         self.quotas = quotas
-        self.large_requests = asyncio.Semaphore(MAX_LARGE_REQUESTS)
+        self.large_bodies = asyncio.Semaphore(MAX_LARGE_REQUESTS)
+        self.large_responses = asyncio.Semaphore(MAX_LARGE_REQUESTS)
         self.is_stranger = True
         self._request_size = self._unsent_size = self._reserved_size = 0
         self._peer = peer

@@ -181,7 +181,7 @@ class HttpRequest:
     is_answered = False
     """True if the handler has ended."""
     is_closed = False
-    _is_reading = _is_caller = _is_large = _is_behind = False
+    _is_reading = _is_caller = _has_large_body = _is_large = _is_behind = False
     _size = _call_size = _reserved_size = _unsent_size = 0
     _has_data: asyncio.Event | None = None
     _has_room: asyncio.Event | None = None
@@ -217,7 +217,8 @@ class HttpRequest:
         while not self.is_complete and len(self.buffer) <= max_size:
             self._is_reading = True
             if len(self.buffer) > WINDOW // 2 and self.window <= max_size:
-                await self._become_large()
+                await self._requests.share.large_bodies.acquire()
+                self._has_large_body = True
                 self.window = max_size + WINDOW
                 self._requests.framing.widen(self)
             else:
@@ -281,6 +282,9 @@ class HttpRequest:
         self._end_call()
 
     def _end_call(self) -> None:
+        if self._has_large_body:
+            self._has_large_body = False
+            self._requests.share.large_bodies.release()
         if self._call_size:
             self._requests.share.end_call(self._call_size)
             self._call_size = 0
@@ -302,11 +306,11 @@ class HttpRequest:
         self._requests.share.reserve(difference)
         if self._is_large and not size:
             self._is_large = False
-            self._requests.share.large_requests.release()
+            self._requests.share.large_responses.release()
 
     async def _become_large(self) -> None:
         if not self._is_large:
-            await self._requests.share.large_requests.acquire()
+            await self._requests.share.large_responses.acquire()
             self._is_large = True
 
     def _add_size(self, size: int) -> None:

@@ -215,6 +215,29 @@ async def test_connection_builds_few_large_responses_at_a_time() -> None:
         assert responses.count == MAX_LARGE_REQUESTS + 1
 
 
+async def test_large_bodies_and_large_responses_do_not_wait_for_each_other() -> None:
+    async def handler(request: HttpRequest) -> HttpResponse:
+        request.admit()
+        await request.read(MIB)
+        await request.start_call()
+        if request.path == "/get":
+            await request.reserve(MIB)
+        return HttpResponse("text/plain", b"")
+
+    async with LoopbackServer(handler, max_queued=1) as server:
+        async with connect_http2(server.port) as client:
+            puts = [client.request("/put", None) for _ in range(MAX_LARGE_REQUESTS)]
+            for stream_id in puts:
+                await client.upload(stream_id, bytes(100_000), is_last=False)
+            get = client.request("/get")  # it takes the only slot for a call
+            await client.ping()
+            for stream_id in puts:
+                await client.upload(stream_id, b"x")
+            for stream_id in get, *puts:
+                await asyncio.wait_for(client.response(stream_id), 10)
+        await eventually(lambda: holds_nothing(server))
+
+
 @pytest.mark.parametrize("ending", ["read most", "disconnect"])
 async def test_memory_is_free_once_it_is_not_charged(ending: str) -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
