@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import etcd_pb2 as pb
@@ -75,8 +76,7 @@ async def keep_alive(
     async def answer(
         request: pb.LeaseKeepAliveRequest, is_due: asyncio.Event, is_answered: asyncio.Event
     ) -> None:
-        async with context.request.extra_call():
-            response = await _renew(request, context.fork(is_repeatable=True))
+        response = await _renew(request, context.fork(is_repeatable=True))
         await is_due.wait()
         responses.send(response.SerializeToString())
         is_answered.set()
@@ -90,7 +90,7 @@ async def keep_alive(
             await responses.drain()
             await slots.acquire()
             is_due, is_answered = is_answered, asyncio.Event()
-            context.spawn(answer(request, is_due, is_answered))
+            await context.spawn_call(partial(answer, request, is_due, is_answered))
     except ApiError:
         await is_answered.wait()  # the error comes after the responses
         raise

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
@@ -23,7 +22,7 @@ from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.asyncio_handlers import SMALL_CALL
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine
+    from collections.abc import Callable, Coroutine
 
     from kvstore.http_server.quotas import ConnectionShare
     from rpcgen_py.runtime.context import Peer
@@ -265,16 +264,19 @@ class HttpRequest:
             await share.wait_to_start_call(size)
         self._call_size = size
 
-    @asynccontextmanager
-    async def extra_call(self) -> AsyncIterator[None]:
-        """Wait for room as `start_call` does, for one of the calls that a stream makes."""
+    async def spawn_call(
+        self, call: Callable[[], Coroutine[Any, Any, Any]], on_done: Callable[[Any], None]
+    ) -> None:
+        """Wait for room as `start_call` does, and then `spawn` one of the calls of a stream."""
         share = self._requests.share
+
+        def end_call(outcome: Any) -> None:
+            share.end_call(0)
+            on_done(outcome)
+
         if not share.try_start_call(0):
             await share.wait_to_start_call(0)
-        try:
-            yield
-        finally:
-            share.end_call(0)
+        self.spawn(call(), end_call)
 
     def start_long_poll(self) -> None:
         """Stop counting this call as in progress, because it may wait for a long time."""

@@ -33,7 +33,7 @@ from tests.kvstore.etcd_api.fake_api import access_to, serving_api
 from tests.kvstore.etcd_api.nodes import ApiCluster, ApiNode, encode, metric, post
 from tests.kvstore.etcd_api.test_grpc_api import GRPC, frame, receive, send, start_call
 from tests.kvstore.etcd_api.test_locks import Caller, queue
-from tests.kvstore.http_server.client import serving
+from tests.kvstore.http_server.client import holds_nothing, serving
 from tests.kvstore.http_server.http2_client import Http2Client, connect_http2
 from tests.kvstore.service.fake_node import FakeNode
 from tests.ports import free_ports
@@ -215,6 +215,23 @@ async def test_renewals_in_flight_are_limited(monkeypatch: pytest.MonkeyPatch) -
             callback(NodeError(kv.KV_NO_SPACE, ""))
         assert "space exceeded" in (await trailers(client, call))["grpc-message"]
     assert len(callbacks) == MAX_RENEWALS
+
+
+async def test_renewals_without_room_have_no_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = FakeNode()
+    callbacks: list[Callable[[NodeError], None]] = []
+    monkeypatch.setattr(node, "start_change", lambda *arguments: callbacks.append(arguments[3]))
+    async with serving_api(KvService(node), max_queued=10) as server:
+        async with connect_http2(server.port) as client:
+            start_call(client, "Lease/LeaseKeepAlive", RENEWAL * 100)
+            await eventually(lambda: bool(server.reached))
+            await client.ping()
+            job_count = server.quotas.job_count
+        await eventually(lambda: not server.quotas.busy)
+        for callback in callbacks:
+            callback(NodeError(kv.KV_NO_SPACE, ""))
+        await eventually(lambda: holds_nothing(server))
+    assert job_count < 20
 
 
 @pytest.mark.slow
