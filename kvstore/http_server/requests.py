@@ -41,6 +41,16 @@ MAX_BURST: Final = 1 << 20
 _REQUEST_SIZE: Final = 4096
 """Bytes that are charged for the objects of each request."""
 
+_USUAL_HEADERS: Final = 16
+_HEADER_SIZE: Final = 160
+"""Bytes that are charged for the objects of each header beyond the usual number."""
+
+_STREAM_SIZE: Final = 8192
+"""Bytes that are charged for the jobs of a stranger's stream.
+
+Callers do not pay them, because they may have a stream for each watch of the node.
+"""
+
 Handler: TypeAlias = "Callable[[HttpRequest], Coroutine[Any, Any, HttpResponse]]"
 
 
@@ -125,6 +135,8 @@ class OpenRequests:
         """Start to handle a request whose headers have `size` bytes."""
         request = self.by_id[request_id] = HttpRequest(self, request_id, method, target, headers)
         self.was_used = True
+        if len(headers) > _USUAL_HEADERS:
+            size += (len(headers) - _USUAL_HEADERS) * _HEADER_SIZE
         request.start(self.handler(request), _REQUEST_SIZE + size)
         return request
 
@@ -327,6 +339,8 @@ class HttpRequest:
         A client may read a stream as slowly as it likes, so respect `has_room`.
         """
         self.is_stream = True
+        if not self._is_caller:
+            self._add_size(_STREAM_SIZE)
         self.start_long_poll()
         if not self.is_closed:
             self._requests.framing.start_stream(self, content_type)

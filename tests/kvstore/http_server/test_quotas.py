@@ -173,6 +173,26 @@ async def test_strangers_evict_only_each_other() -> None:
         assert (await client.read(stream_id, MIB // 2 + 10)).endswith(b"end")
 
 
+@pytest.mark.parametrize(("path", "header_count"), [("/stream", 0), ("/", 120)])
+async def test_strangers_pay_for_streams_and_short_headers(path: str, header_count: int) -> None:
+    async def handler(request: HttpRequest) -> HttpResponse:
+        if request.path == "/stream":
+            request.start_stream("text/plain")
+        return HttpResponse("text/plain", bytes(await request.read(1)))
+
+    headers = {f"h{i}": "" for i in range(header_count)}
+    async with (
+        LoopbackServer(handler, max_buffered=MIB) as server,
+        connect_http2(server.port) as client,
+    ):
+        for _ in range(30):
+            client.request(path, None, "POST", **headers)
+        with suppress(ConnectionError):
+            for _ in range(30):  # each ping gives the handlers a turn
+                await client.ping()
+        assert "incomplete_call_bytes" in server.reached
+
+
 class LargeResponses:
     """Answers with a mebibyte, which it first reserves if the query says so."""
 
