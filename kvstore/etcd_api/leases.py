@@ -31,6 +31,9 @@ _MAX_TTL: Final = 9_000_000_000
 MAX_RENEWALS: Final = 128
 """Maximum number of renewals on one stream that have started, but are not answered yet."""
 
+_ENTRY_SIZE: Final = 64
+"""Bytes that a lease or a key takes in a list, while its response is built."""
+
 _LEADER_CHECK_INTERVAL: Final = 1.0
 """Seconds between checks whether a stream must end for lack of a leader."""
 
@@ -128,6 +131,7 @@ async def time_to_live(
         if reply.result.code != kv.KV_OK:
             return pb.LeaseTimeToLiveResponse(header=header(reply.header), ID=request.ID, TTL=-1)
         ok = reply.result.ok
+        await context.reserve(sum(len(key.key) + _ENTRY_SIZE for key in ok.keys))
         keys += (key.key for key in ok.keys)
         if not ok.more:
             return pb.LeaseTimeToLiveResponse(
@@ -146,6 +150,7 @@ async def leases(_: pb.LeaseLeasesRequest, context: ApiRequestContext) -> pb.Lea
         arg = kv.kv_lease_list_args(HEADER, lease_ids[-1] if lease_ids else 0)
         reply = await context.call(context.service.KV_LEASE_LIST, arg)
         ok = reply.result.ok
+        await context.reserve(len(ok.leases) * _ENTRY_SIZE)
         lease_ids += (lease.lease for lease in ok.leases)
         if not ok.more:
             return pb.LeaseLeasesResponse(

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from h2.events import RemoteSettingsChanged
@@ -19,7 +19,7 @@ from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
 from kvstore.etcd_api import callers, locks, startup
 from kvstore.etcd_api.callers import ApiRequestContext
-from kvstore.etcd_api.calls import check_health
+from kvstore.etcd_api.calls import CALLS, check_health
 from kvstore.etcd_api.keys import put
 from kvstore.etcd_api.leases import MAX_RENEWALS
 from kvstore.etcd_api.startup import StartupGate
@@ -27,6 +27,7 @@ from kvstore.etcd_api.translation import ApiError
 from kvstore.http_server.requests import HttpRequest
 from kvstore.service.health import Health, RefusingNode
 from kvstore.service.kv_service import KvService
+from kvstore.service.requests import reply_header
 from rpcgen_py.runtime.context import Identity, Peer
 from tests.kvstore.cluster import eventually, fetch, started, within
 from tests.kvstore.etcd_api.fake_api import access_to, serving_api
@@ -232,6 +233,17 @@ async def test_renewals_without_room_have_no_jobs(monkeypatch: pytest.MonkeyPatc
             callback(NodeError(kv.KV_NO_SPACE, ""))
         await eventually(lambda: holds_nothing(server))
     assert job_count < 20
+
+
+@pytest.mark.parametrize("method", ["LeaseLeases", "LeaseTimeToLive"])
+async def test_lists_of_leases_reserve_memory(method: str) -> None:
+    page = Mock(more=False, ttl_ms=0, granted_ttl_ms=0)
+    page.leases, page.keys = [kv.kv_lease_info(1, 0, 0)] * 1000, [kv.kv_lease_key(b"k")] * 1000
+    reply = Mock(header=reply_header(FakeNode(), age_ms=0), result=Mock(code=kv.KV_OK, ok=page))
+    context = Mock(call=AsyncMock(return_value=reply), reserve=AsyncMock())
+    call = CALLS[f"Lease/{method}"]
+    await call.handler(call.request_type(), context)
+    assert sum(reservation.args[0] for reservation in context.reserve.await_args_list) > 50_000
 
 
 @pytest.mark.slow
