@@ -10,6 +10,7 @@ import h11
 from kvstore.http_server.messages import (
     INPUT_STEP,
     MAX_HEAD,
+    MAX_HEADERS,
     OUTPUT_STEP,
     HttpError,
     HttpResponse,
@@ -86,6 +87,8 @@ class Http1:
             raise HttpError(505, "use HTTP/1.1; HTTP/2 needs the package ngh2 on the node")
         if head.method == b"CONNECT":  # a response with the status 200 would start a tunnel
             raise HttpError(501, "CONNECT: this server is not a proxy")
+        if len(head.headers) > MAX_HEADERS:
+            raise HttpError(431, f"there are too many headers; at most {MAX_HEADERS} are allowed")
         headers, size = parse_headers(head.headers)
         if {"content-length", "transfer-encoding"} <= headers.keys():
             # A proxy could disagree with this server about the end of the request (RFC 9112 §6.1).

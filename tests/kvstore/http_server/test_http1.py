@@ -46,6 +46,7 @@ async def status_of(port: int, request: bytes) -> bytes:
         ),
         (b"HEAD / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\nx\r\n", b"400"),
         (b"CONNECT / HTTP/1.1\r\n" + HOST + b"\r\n", b"501"),
+        (b"GET / HTTP/1.0\r\n" + b"X:\r\n" * 129 + b"\r\n", b"431"),
         (b"GET /livez HTTP/1.0\r\n\r\n", b"200"),
     ],
     ids=[
@@ -59,6 +60,7 @@ async def status_of(port: int, request: bytes) -> bytes:
         "two-lengths",
         "invalid-head",
         "connect",
+        "many-headers",
         "http-1.0",
     ],
 )

@@ -84,6 +84,7 @@ def test_http_port_has_the_numbers_of_the_code() -> None:
     limits = Limits(max_connections=1, max_queued=1, max_record=1, max_buffered=1)
     assert numbers_in(text) == (
         http2.MAX_STREAMS,
+        messages.MAX_HEADERS,
         messages.MAX_HEAD,
         messages.MAX_BODY,
         http_listener.IDLE_TIMEOUT,
