@@ -12,6 +12,7 @@ from collections import deque
 from time import monotonic
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from kvstore.http_server.memory_queue import MemoryQueue
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.asyncio_handlers import SMALL_CALL
 from rpcgen_py.runtime.transport.limits import MemoryQuota
@@ -40,11 +41,6 @@ RESERVED_CONNECTIONS: Final = 128
 Otherwise each new connection would evict the one before it.
 """
 
-MEMORY_TIMEOUT: Final = 1.0
-"""Seconds for which a large response waits for memory while no client reads enough."""
-
-_MEMORY_CHECK_INTERVAL: Final = 0.005
-
 _Group: TypeAlias = "dict[ConnectionShare, None]"
 
 
@@ -61,6 +57,7 @@ class ServerQuotas:
         """The memory of open requests, except for calls in progress."""
         self.response_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
         """The memory of responses that are being built, or have not been sent."""
+        self.memory_queue = MemoryQueue(self.response_memory, limits.max_buffered)
         self.stranger_memory = MemoryQuota[ConnectionShare](limits.max_buffered // STRANGER_DIVISOR)
         """The memory of the requests and responses of strangers."""
         # Each connection is in one of these groups, behind those that have been in it for longer.
@@ -71,7 +68,6 @@ class ServerQuotas:
         self.job_count = 0
         self._max_calls = max_calls
         self._call_count = self._call_size = 0
-        self._memory_queue: deque[tuple[asyncio.Future[None], int, Callable[[], None]]] = deque()
         self._stranger_queue: deque[Callable[[], None]] = deque()
 
     def wait_among_strangers(self, callback: Callable[[], None]) -> None:
@@ -91,34 +87,6 @@ class ServerQuotas:
         finally:
             if queue:
                 self.turns.wait_for_turn(self._serve_strangers)
-
-    async def wait_for_memory(self, size: int, charge: Callable[[], None]) -> None:
-        """Call `charge` once `size` bytes of responses fit into the quota, and then return.
-
-        So clients that all want a large event get it one after the other. If no memory becomes
-        free for `MEMORY_TIMEOUT`, `charge` is called anyway, which evicts the largest holder.
-        """
-        if not self._memory_queue and size <= self.response_memory.free_size:
-            charge()
-            return
-        waiter = self.turns.loop.create_future()
-        self._memory_queue.append((waiter, size, charge))
-        if len(self._memory_queue) == 1:
-            self._grant_memory(monotonic() + MEMORY_TIMEOUT)
-        await waiter
-
-    def _grant_memory(self, deadline: float) -> None:
-        queue = self._memory_queue
-        while queue:
-            waiter, size, charge = queue[0]
-            if not waiter.cancelled():
-                if size > self.response_memory.free_size and monotonic() < deadline:
-                    self.turns.loop.call_later(_MEMORY_CHECK_INTERVAL, self._grant_memory, deadline)
-                    return
-                waiter.set_result(None)
-                charge()
-                deadline = monotonic() + MEMORY_TIMEOUT
-            queue.popleft()
 
     def make_room(self) -> None:
         """Close a connection if there is no room for another one."""
@@ -171,6 +139,7 @@ class ConnectionShare:
         self._waiters: deque[tuple[asyncio.Future[None], int]] = deque()
         self._is_waiting_for_room = False
         self._is_charged = False
+        self._is_congested = False
         self._is_closed = False
         quotas.make_room()
         self._group = quotas.strangers
@@ -180,6 +149,7 @@ class ConnectionShare:
         """Give back the connection and its memory. Its calls count until they end."""
         self._charge(0, 0)
         self._is_closed = True
+        self._set_congested(is_congested=False)
         self._group.pop(self, None)
 
     def evict(self, limit: LimitName) -> None:
@@ -189,10 +159,23 @@ class ConnectionShare:
         self.close()
         self._drop()
 
-    def update_sizes(self, request_size: int, unsent_size: int) -> None:
-        """Set the bytes of the open requests, and of their unsent responses."""
-        self._request_size, self._unsent_size = request_size - self._call_size, unsent_size
+    def update_sizes(self, request_size: int, unsent_size: int, *, is_congested: bool) -> None:
+        """Set the bytes of the open requests, and of their unsent responses.
+
+        The calls of a congested connection cannot end until its client reads. They must not keep
+        others from starting calls, so they count as requests, for which it can be evicted.
+        """
+        if is_congested != self._is_congested:
+            self._set_congested(is_congested=is_congested)
+        self._request_size = request_size - (0 if is_congested else self._call_size)
+        self._unsent_size = unsent_size
         self._charge(self._request_size, unsent_size + self._reserved_size)
+
+    def _set_congested(self, *, is_congested: bool) -> None:
+        sign = self._is_congested - is_congested  # -1 removes the calls from the server's count
+        self._is_congested = is_congested
+        self.quotas.count_calls(sign * self._call_count, sign * self._call_size)
+        self._start_waiting_calls()
 
     def reserve(self, size: int) -> None:
         """Add the bytes of responses that are being built, or remove them if `size` is negative."""
@@ -259,7 +242,8 @@ class ConnectionShare:
     def _count_calls(self, count: int, size: int) -> None:
         self._call_count += count
         self._call_size += size
-        self.quotas.count_calls(count, size)
+        if not self._is_congested:
+            self.quotas.count_calls(count, size)
 
     def _reached_limit(self, size: int) -> LimitName | None:
         quotas = self.quotas
@@ -270,7 +254,7 @@ class ConnectionShare:
         return None
 
     def _start_waiting_calls(self) -> None:
-        while self._waiters:
+        while self._waiters and not self._is_congested:
             waiter, size = self._waiters[0]
             if not waiter.cancelled():
                 if limit := self._reached_limit(size):

@@ -308,7 +308,8 @@ class HttpRequest:
         total_size = self._reserved_size + size
         if total_size > SMALL_CALL:
             await self._become_large()
-            await self._requests.share.quotas.wait_for_memory(size, partial(self.hold, total_size))
+            queue = self._requests.share.quotas.memory_queue
+            await queue.wait(self, size, partial(self.hold, total_size))
         else:
             self.hold(total_size)
 
@@ -321,6 +322,7 @@ class HttpRequest:
         if self._is_large and not size:
             self._is_large = False
             self._requests.share.large_responses.release()
+            self._requests.share.quotas.memory_queue.release(self)
 
     async def _become_large(self) -> None:
         if not self._is_large:

@@ -13,7 +13,7 @@ import pytest
 from h2.events import ResponseReceived
 from h2.settings import SettingCodes
 
-from kvstore.http_server import quotas
+from kvstore.http_server import memory_queue
 from kvstore.http_server.messages import HttpResponse
 from kvstore.http_server.quotas import MAX_LARGE_REQUESTS
 from kvstore.http_server.requests import MAX_BACKLOG, HttpRequest
@@ -126,6 +126,24 @@ async def test_full_server_gives_each_connection_one_call(limit: str, size: int)
             await first.read(call, size + len("POST /wait "))
         for call in other_calls:
             await second.response(call)
+
+
+async def test_calls_of_a_client_that_does_not_read_block_nobody() -> None:
+    gate, responses = Gate(), LargeResponses()
+
+    async def handler(request: HttpRequest) -> HttpResponse:
+        return await (responses if request.path == "/large" else gate).handle(request)
+
+    async with LoopbackServer(handler, max_calls=3) as server:
+        async with connect_http2(server.port) as hog, connect_http2(server.port) as client:
+            for path in ["/wait"] * 3 + ["/large"] * 10:
+                hog.request(path)
+            await eventually(lambda: responses.count > MAX_BACKLOG // MIB)
+            for _ in range(3):
+                client.request("/wait")
+            await gate.wait_for(6)
+            gate.open()
+        await eventually(lambda: holds_nothing(server))
 
 
 async def test_calls_of_closed_connections_are_limited() -> None:
@@ -281,11 +299,13 @@ async def test_memory_is_free_once_it_is_not_charged(ending: str) -> None:
 async def test_large_responses_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
         request.admit()
-        await request.reserve(MIB)
+        for _ in range(4):  # together, the first parts of all responses fill the quota
+            await request.reserve(MIB // 4)
+            await asyncio.sleep(0.002)
         return HttpResponse("text/plain", bytes(MIB))
 
-    monkeypatch.setattr(quotas, "MEMORY_TIMEOUT", 50.0)
-    async with LoopbackServer(handler, max_buffered=3 * MIB) as server, AsyncExitStack() as stack:
+    monkeypatch.setattr(memory_queue, "TIMEOUT", 100.0)
+    async with LoopbackServer(handler, max_buffered=2 * MIB) as server, AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(connect_http2(server.port)) for _ in range(8)]
         await asyncio.gather(*(client.read(client.request("/"), MIB) for client in clients))
         assert not server.reached
@@ -295,7 +315,7 @@ async def test_large_responses_wait_for_memory(monkeypatch: pytest.MonkeyPatch) 
 async def test_largest_holder_of_responses_is_evicted(
     monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    monkeypatch.setattr(quotas, "MEMORY_TIMEOUT", 0.02)
+    monkeypatch.setattr(memory_queue, "TIMEOUT", 0.02)
     responses = LargeResponses()
     async with LoopbackServer(responses.handle, max_buffered=3 * MIB) as server:
         async with connect_http2(server.port) as hog, connect_http2(server.port) as client:

@@ -1,0 +1,79 @@
+"""The order in which large responses get memory, so that clients who read are not evicted.
+
+All responses may grow until the quota is half full. The other half is for one response at a time.
+Otherwise many half-built responses could fill the quota, and none of them could be finished.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from rpcgen_py.runtime.transport.limits import MemoryQuota
+
+TIMEOUT: Final = 1.0
+"""Seconds without any progress after which a response gets its memory, even if that evicts."""
+
+_CHECK_INTERVAL: Final = 0.005
+
+
+class _Waiter(NamedTuple):
+    future: asyncio.Future[None]
+    owner: object
+    size: int
+    charge: Callable[[], None]
+
+
+class MemoryQueue:
+    """The responses that wait for room in `quota`, which has `max_size` bytes."""
+
+    def __init__(self, quota: MemoryQuota[Any], max_size: int) -> None:
+        self._quota = quota
+        self._half_size = max_size // 2
+        self._waiters: deque[_Waiter] = deque()
+        self._favourite: object = None
+        """The owner of the response that may use the second half."""
+        self._deadline = 0.0
+
+    async def wait(self, owner: object, size: int, charge: Callable[[], None]) -> None:
+        """Call `charge` once `owner` may have `size` more bytes, and then return."""
+        is_favourite = owner is self._favourite
+        if (is_favourite or not self._waiters) and self._try_grant(owner, size):
+            charge()
+            return
+        waiter = _Waiter(asyncio.get_running_loop().create_future(), owner, size, charge)
+        if not self._waiters:
+            self._deadline = monotonic() + TIMEOUT
+            asyncio.get_running_loop().call_soon(self._serve_waiters)
+        self._waiters.insert(0 if is_favourite else len(self._waiters), waiter)
+        await waiter.future
+
+    def release(self, owner: object) -> None:
+        """Note that the response of `owner` no longer grows."""
+        if owner is self._favourite:
+            self._favourite = None
+
+    def _try_grant(self, owner: object, size: int, *, is_late: bool = False) -> bool:
+        free_size = self._quota.free_size
+        if size > free_size - self._half_size:
+            if not (is_late or (size <= free_size and self._favourite in (None, owner))):
+                return False
+            self._favourite = owner
+        self._deadline = monotonic() + TIMEOUT
+        return True
+
+    def _serve_waiters(self) -> None:
+        while self._waiters:
+            future, owner, size, charge = self._waiters[0]
+            if not future.cancelled():
+                if not self._try_grant(owner, size, is_late=monotonic() >= self._deadline):
+                    future.get_loop().call_later(_CHECK_INTERVAL, self._serve_waiters)
+                    return
+                future.set_result(None)
+                charge()
+            self._waiters.popleft()
