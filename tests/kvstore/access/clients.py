@@ -126,7 +126,9 @@ class ApiClient:
             body = self.post(path, json_format.MessageToJson(message), caller.host, token)
             if "error" in body:
                 return _failure(str(body))
-            response = json_format.ParseDict(body.get("result", body), response_type())
+            # `json_format` expects base64 for URLs, and Python 3.15 warns of the other alphabet.
+            text = json.dumps(body.get("result", body)).translate(str.maketrans("+/", "-_"))
+            response = json_format.Parse(text, response_type())
         else:
             # On the wire, a stream with one message in each direction is the same as a unary call.
             call = self._channel.unary_unary(f"/etcdserverpb.{method}")

@@ -174,7 +174,9 @@ async def test_early_response_survives_rest_of_body(encrypted: bool) -> None:
         raise HttpError(403, "no")
 
     tls = TlsContexts(authority().server, server_side=True) if encrypted else None
-    context = ssl.create_default_context(cafile=authority().server.ca) if encrypted else None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(authority().server.ca)
+    context.load_cert_chain(str(authority().server.cert), authority().server.key)
 
     def post(port: int) -> int:
         with closing(
@@ -186,8 +188,6 @@ async def test_early_response_survives_rest_of_body(encrypted: bool) -> None:
             with connection.getresponse() as response:
                 return response.status
 
-    if context is not None:
-        context.load_cert_chain(str(authority().server.cert), authority().server.key)
     async with serving(handler, tls) as port:
         assert await asyncio.to_thread(post, port) == 403
 

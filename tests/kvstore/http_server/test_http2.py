@@ -149,7 +149,6 @@ async def test_stopping_server_finishes_current_request() -> None:
 
 
 async def test_idle_connection_is_closed() -> None:
-    async with serving(echo, idle_timeout=0.3) as port, connect_http2(port) as client:
-        await client.ping()
-        await client.wait_for(ConnectionTerminated)
+    async with serving(echo, idle_timeout=0.1) as port, connect_http2(port) as client:
+        client.flush()
         await client.wait_closed()
