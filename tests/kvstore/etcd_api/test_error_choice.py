@@ -60,3 +60,25 @@ async def test_very_long_request_gets_an_error_of_grpc(node: ApiNode) -> None:
         await client.upload(stream_id, bytes(MAX_BODY + 1), is_last=False)
         status, _, trailers = await client.response(stream_id)
     assert (status, trailers["grpc-message"]) == ("200", "etcdserver: request is too large")
+
+
+@pytest.mark.parametrize(
+    ("packed", "message"),
+    [
+        (b"\x0a\x00" * 5000 + b"\xff", "too many operations"),  # the parser would reject its end
+        (b"\x78\x01" * 5000, "the txn has an unknown field"),
+    ],
+    ids=["comparisons", "numbers"],
+)
+async def test_long_transaction_is_rejected_before_it_is_parsed(
+    node: ApiNode, packed: bytes, message: str
+) -> None:
+    async with connect_http2(node.http_port) as client:
+        stream_id = start_call(client, "KV/Txn", len(packed).to_bytes(5) + packed)
+        _, _, trailers = await client.response(stream_id)
+    assert message in trailers["grpc-message"]
+
+
+def test_json_with_too_many_values_is_rejected_before_it_is_parsed(node: ApiNode) -> None:
+    status, error = node.post("kv/txn", '{"success":[' + "{}," * 9000)
+    assert (status, "more than 16384 JSON values" in error["message"]) == (400, True)
