@@ -45,6 +45,7 @@ from kvstore.nfs.late_calls import outdated_error
 from kvstore.nfs.store import InProcessCall, compare, delete, put
 from kvstore.service.policy import Operation
 from kvstore.service.procedures import single_key_range
+from rpcgen_py.pickling import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -83,7 +84,7 @@ Client: TypeAlias = "tuple[str, str]"
 """The address and the name of a host that has mounted the volume."""
 
 
-class NfsError(Exception):
+class NfsError(PicklableError):
     """An error with the NFS status for the reply."""
 
     def __init__(self, status: nfs3.nfsstat3) -> None:

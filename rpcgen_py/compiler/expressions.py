@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from rpcgen_py.compiler import ast
 from rpcgen_py.compiler.lexer import Cursor, ParseError
+from rpcgen_py.pickling import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -51,7 +52,7 @@ _ESCAPE: Final = re.compile(r"""\\([abfnrtv\\'"?]|[0-7]{1,3}|x[0-9a-fA-F]{1,2})?
 _ESCAPES: Final = dict(zip("abfnrtv\\'\"?", "\a\b\f\n\r\t\v\\'\"?", strict=True))
 
 
-class EvaluationError(Exception):
+class EvaluationError(PicklableError):
     """An expression cannot be evaluated. `depends_on_c` is true if a C compiler might succeed."""
 
     def __init__(

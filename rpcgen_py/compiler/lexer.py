@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from rpcgen_py.compiler.source import Position
+from rpcgen_py.pickling import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -172,7 +173,7 @@ MAX_QUOTED: Final = 60
 """Maximum length of quoted source in a message."""
 
 
-class ParseError(Exception):
+class ParseError(PicklableError):
     """A syntax error at `position`."""
 
     def __init__(self, position: Position, message: str) -> None:
