@@ -4,9 +4,10 @@
 
     print(Instrument("192.168.1.20").ask("*IDN?"))
 
-The classes and methods have the same names as in python-vxi11.
+The modules, classes and methods have the same names as in python-vxi11.
 """
 
-from rpcgen_py.vxi11.instrument import Instrument, Vxi11Exception, list_devices
+from rpcgen_py.vxi11 import rpc, vxi11
+from rpcgen_py.vxi11.vxi11 import Instrument, Vxi11Exception, list_devices
 
-__all__ = ["Instrument", "Vxi11Exception", "list_devices"]
+__all__ = ["Instrument", "Vxi11Exception", "list_devices", "rpc", "vxi11"]

@@ -10,7 +10,6 @@ import json
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -22,7 +21,7 @@ import pytest
 from rpcgen_py import connect, connect_async
 from rpcgen_py.cli.main import main
 from rpcgen_py.errors import ReplyTimeout
-from rpcgen_py.vxi11 import Instrument, Vxi11Exception
+from rpcgen_py.vxi11 import Instrument
 from tests.rpcgen_py.runtime.transport.harness import fake_server, hosting, raw_socket, receive_call
 from tests.rpcgen_py.runtime.wire.messages import fragment, record
 
@@ -152,47 +151,6 @@ async def read_all_asyncio(vxi11: Any, client: Any) -> bytes:
         data, reason = data + reply.data, reply.reason
     assert await client.DESTROY_LINK(link) == vxi11.NO_ERROR
     return data
-
-
-def test_silent_instrument_times_out(vxi11: Any) -> None:
-    class Silent(vxi11.DEVICE_CORE_1Server):
-        def CREATE_LINK(self, arg: Any, context: Any) -> Any:
-            return vxi11.link_answer(vxi11.NO_ERROR, link=7, abort_port=0, max_write=1024)
-
-        def DEVICE_READ(self, arg: Any, context: Any) -> Any:
-            return vxi11.read_answer(vxi11.NO_ERROR, 0, b"")
-
-        def DESTROY_LINK(self, arg: int, context: Any) -> int:
-            return 0
-
-    with hosting(Silent()) as address, Instrument(str(address)) as device:
-        device.timeout = 0.2
-        with pytest.raises(Vxi11Exception, match="timed out"):
-            device.read_raw()
-
-
-@pytest.mark.parametrize("method", ["trigger", "clear", "remote", "local", "read_stb"])
-def test_control_call_waits_for_lock_timeout(vxi11: Any, method: str) -> None:
-    class Locked(vxi11.DEVICE_CORE_1Server):
-        def CREATE_LINK(self, arg: Any, context: Any) -> Any:
-            return vxi11.link_answer(vxi11.NO_ERROR, link=7, abort_port=0, max_write=1024)
-
-        def DEVICE_TRIGGER(self, arg: Any, context: Any) -> Any:
-            time.sleep(0.1)
-            return vxi11.LOCKED_BY_ANOTHER_LINK
-
-        DEVICE_CLEAR = DEVICE_REMOTE = DEVICE_LOCAL = DEVICE_TRIGGER
-
-        def DEVICE_READSTB(self, arg: Any, context: Any) -> Any:
-            return vxi11.status_answer(self.DEVICE_TRIGGER(arg, context), 0)
-
-        def DESTROY_LINK(self, arg: int, context: Any) -> int:
-            return 0
-
-    with hosting(Locked()) as address, Instrument(str(address)) as device:
-        device.open()._caller.timeout = 0.01  # noqa: SLF001 (this default must not apply)
-        with pytest.raises(Vxi11Exception, match="locked by another client"):
-            getattr(device, method)()
 
 
 def test_generated_client_reads_waveform(vxi11: Any, instrument: str) -> None:

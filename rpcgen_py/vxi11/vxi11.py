@@ -1,0 +1,439 @@
+"""The client for an instrument: messages, locks and service requests."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import re
+import threading
+import weakref
+from contextlib import suppress
+from ipaddress import IPv4Address
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, Self, cast
+
+from rpcgen_py.pickling import PicklableError
+from rpcgen_py.runtime.errors import RpcError
+from rpcgen_py.runtime.program import null_procedure
+from rpcgen_py.runtime.rpcbind.locate import discover
+from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.vxi11._generated import vxi11
+from rpcgen_py.vxi11.rpc import MAX_READ_SIZE, CoreChannel
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from rpcgen_py.runtime.program import Procedure
+    from rpcgen_py.runtime.transport.threaded_server import Server
+
+_CORE: Final = vxi11.DEVICE_CORE_1
+
+_VISA_RESOURCE: Final = re.compile(r"(?![0-9a-f]{0,4}:)\w[\w./-]*::", re.IGNORECASE)
+"""The start of any VISA resource name, but not of an IPv6 address."""
+
+_VXI11_RESOURCE: Final = re.compile(
+    r"TCPIP\d*::(?!INSTR$)(?P<host>\[[^]]+\]|[^\s:,]+)(?:,(?P<port>\d+))?"
+    r"(?:::(?!INSTR$|hislip)(?P<name>[^\s:]+(?:\[.+\])?))?(?:::INSTR)?(?<!::SOCKET)",
+    re.IGNORECASE,
+)
+
+_MAX_WRITE_SIZE: Final = 1 << 20
+"""Maximum number of bytes in one write, as some instruments advertise more than they accept."""
+
+_REPLY_MARGIN: Final = 1.0
+"""Seconds that an instrument has to report its own timeout."""
+
+_ERRORS: Final = {
+    vxi11.SYNTAX_ERROR: "Syntax error",
+    vxi11.DEVICE_NOT_ACCESSIBLE: "Device not accessible",
+    vxi11.INVALID_LINK: "Invalid link identifier",
+    vxi11.PARAMETER_ERROR: "Parameter error",
+    vxi11.CHANNEL_NOT_ESTABLISHED: "Channel not established",
+    vxi11.OPERATION_NOT_SUPPORTED: "Operation not supported",
+    vxi11.OUT_OF_RESOURCES: "Out of resources",
+    vxi11.LOCKED_BY_ANOTHER_LINK: "Device locked by another link",
+    vxi11.NO_LOCK_HELD: "No lock held by this link",
+    vxi11.IO_TIMEOUT: "IO timeout",
+    vxi11.IO_ERROR: "IO error",
+    vxi11.INVALID_ADDRESS: "Invalid address",
+    vxi11.ABORTED: "Abort",
+    vxi11.CHANNEL_ALREADY_ESTABLISHED: "Channel already established",
+}
+"""The errors of VXI-11, spelled as in python-vxi11, because programs search for these words."""
+
+_open_instruments: dict[CoreChannel, weakref.ref[Instrument]] = {}
+"""The user of each channel. This also keeps a channel open until its instrument is collected."""
+
+
+class Vxi11Exception(PicklableError):
+    """An error that the instrument reports, such as `15: IO timeout [read]`.
+
+    `err` is its number, `note` names the operation, and `msg` is the whole text.
+    """
+
+    def __init__(self, err: int | str | None = None, note: str | None = None) -> None:
+        text = f"{err}: {_ERRORS.get(err, 'Unknown error')}" if isinstance(err, int) else err
+        self.err = err
+        self.note = note
+        self.msg = f"{text} [{note}]" if text and note else text or note or ""
+        super().__init__(self.msg)
+
+
+def list_devices(ip: str | Iterable[str] | None = None, timeout: float = 1) -> list[str]:
+    """Return the hosts of the instruments on the local networks.
+
+    `ip` is the broadcast address of a network to search, or a list of them.
+    """
+    networks = [ip or ""] if ip is None or isinstance(ip, str) else ip
+    searches = (discover(_CORE, to=network, timeout=timeout) for network in networks)
+    return sorted({address.host for addresses in searches for address in addresses})
+
+
+def _parse_resource(text: str) -> tuple[str, str | None]:
+    """Return the host and the device of a VISA resource name. Raises `Vxi11Exception`."""
+    resource = _VXI11_RESOURCE.fullmatch(text)
+    if resource is None:
+        raise Vxi11Exception(
+            f"{text!r}: not a VXI-11 resource; write TCPIP::HOST::INSTR, or "
+            "TCPIP::HOST::gpib0,5::INSTR behind a gateway; for SOCKET, HiSLIP, USB, serial and "
+            "local GPIB resources, use pyvisa"
+        )
+    host, port, name = resource.groups()
+    return f"tcp://{host}:{port}" if port else host.strip("[]"), name
+
+
+def _milliseconds(seconds: float) -> int:
+    return int(min(seconds * 1000, 0xFFFFFFFF))
+
+
+# Programs derive their drivers from this class, so its private names have two underscores.
+class Instrument:
+    """An instrument. The first call connects to it.
+
+    `host` is a name, an IP address, `tcp://HOST:PORT`, or a VISA resource such as
+    `TCPIP::192.168.1.20::INSTR`. `name` selects a device that is connected to a gateway, such as
+    `gpib0,5`.
+
+    `timeout` and `lock_timeout` are in seconds. `lock_timeout` is the time that `lock` waits for
+    another client's lock. `term_char` terminates each message, in both directions. `max_recv_size`
+    and `max_read_len` are the sizes in bytes of one write and of one read. `link` is the number of
+    the link, or None. `client` has every procedure of VXI-11 while the connection is open.
+
+    Methods raise `Vxi11Exception` for errors that the instrument reports, TimeoutError if it is
+    silent, and ConnectionError if it cannot be reached. After a restart of the instrument, the next
+    call fails, because locks and settings are lost. The call after that creates a new link.
+
+    The link is destroyed by `close`, by garbage collection, or when the program exits.
+    """
+
+    client: vxi11.DEVICE_CORE_1Client | None = None
+    link: int | None = None
+    locked = False
+    __channel: CoreChannel | None = None
+    __srq_server: Server | None = None
+
+    def __init__(
+        self,
+        host: str,
+        name: str | None = None,
+        client_id: int | None = None,
+        term_char: str | bytes | None = None,
+    ) -> None:
+        self.host = host.strip()
+        if _VISA_RESOURCE.match(self.host):
+            self.host, device = _parse_resource(self.host)
+            name = device or name
+        self.name = name or "inst0"
+        self.client_id = os.getpid() if client_id is None else client_id
+        self.term_char = term_char
+        self.timeout: float = 10
+        self.lock_timeout: float = 10
+        self.abort_port = 0
+        self.max_recv_size = 0
+        self.max_read_len = MAX_READ_SIZE
+
+    def open(self) -> None:
+        """Connect and create a link, unless that is done."""
+        if self.__has_link():
+            return
+        if (channel := self.__channel) is None:
+            channel = self.__channel = CoreChannel(self.host, self.timeout + _REPLY_MARGIN)
+            self.client = channel.client
+            _open_instruments[channel] = weakref.ref(self)
+        request = vxi11.link_request(self.client_id, lock=False, lock_timeout=0, device=self.name)
+        try:
+            reply = self.__call(channel, "open", _CORE.CREATE_LINK, request)
+        except BaseException:
+            self.__disconnect()
+            raise
+        self.link, self.abort_port = reply.link, reply.abort_port
+        self.max_recv_size = min(reply.max_write, _MAX_WRITE_SIZE) or _MAX_WRITE_SIZE
+
+    def close(self) -> None:
+        """Disconnect from the instrument, releasing any lock. A later call connects again."""
+        try:
+            self.__destroy_link()
+        finally:
+            self.__disconnect()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        if self.__channel is not None and self.__channel.pid == os.getpid():
+            self.close()
+        self.__disconnect()
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the settings, so that a copy creates its own link."""
+        link_state = {"client", "link", "locked", "_Instrument__channel", "_Instrument__srq_server"}
+        return {name: value for name, value in vars(self).items() if name not in link_state}
+
+    # ------------------------------------------------------------------ messages
+
+    def write_raw(self, data: bytes | bytearray | memoryview) -> None:
+        """Send bytes."""
+        message = bytes(memoryview(data)) + self.__terminator()
+        channel, link = self.__open_link()
+        timeout = _milliseconds(self.timeout)
+        for start in range(0, len(message), self.max_recv_size):
+            part = message[start : start + self.max_recv_size]
+            flags = vxi11.WRITE_END if start + len(part) == len(message) else 0
+            request = vxi11.write_request(link, timeout, 0, flags, part)
+            reply = self.__call(channel, "write", _CORE.DEVICE_WRITE, request)
+            if reply.size < len(part):
+                raise Vxi11Exception(vxi11.IO_ERROR, f"write: {reply.size} of {len(part)} bytes")
+
+    def read_raw(self, num: int = -1) -> bytes:
+        """Return one message, or at most `num` bytes of it."""
+        channel, link = self.__open_link()
+        timeout = _milliseconds(self.timeout)
+        terminator = self.__terminator()[-1:]
+        flags = vxi11.USE_TERMINATOR if terminator else 0
+        data, last_data_time = bytearray(), monotonic()
+        while num <= 0 or len(data) < num:
+            size = self.max_read_len if num <= 0 else min(self.max_read_len, num - len(data))
+            request = vxi11.read_request(link, size, timeout, 0, flags, int.from_bytes(terminator))
+            try:
+                reply = self.__call(channel, "read", _CORE.DEVICE_READ, request)
+            except Vxi11Exception as error:
+                is_refused = error.err in {vxi11.PARAMETER_ERROR, vxi11.OUT_OF_RESOURCES}
+                if not is_refused or size <= self.max_recv_size:
+                    raise
+                self.max_read_len = self.max_recv_size  # this instrument limits reads, too
+                continue
+            data += reply.data
+            if reply.reason & (vxi11.READ_TO_END | vxi11.READ_TO_TERMINATOR):
+                break
+            if reply.data:
+                last_data_time = monotonic()
+            elif monotonic() - last_data_time > self.timeout:
+                raise Vxi11Exception(vxi11.IO_TIMEOUT, "read")
+        return bytes(data)
+
+    def ask_raw(self, data: bytes | bytearray | memoryview, num: int = -1) -> bytes:
+        """Send bytes, and return the reply."""
+        self.write_raw(data)
+        return self.read_raw(num)
+
+    def write(self, message: object, encoding: str = "utf-8") -> None:
+        """Send a command, or a list of them. A value such as a number is sent as text."""
+        if isinstance(message, list | tuple):
+            for command in message:
+                self.write(command, encoding)
+        elif isinstance(message, bytes | bytearray):
+            self.write_raw(message)
+        else:
+            self.write_raw(str(message).encode(encoding))
+
+    def read(self, num: int = -1, encoding: str = "utf-8") -> str:
+        """Return one message as text, without the trailing newline."""
+        return self.read_raw(num).decode(encoding).rstrip("\r\n")
+
+    def ask(self, message: object, num: int = -1, encoding: str = "utf-8") -> Any:
+        """Send a command, and return the reply. For a list of commands, return a list."""
+        if isinstance(message, list | tuple):
+            return [self.ask(command, num, encoding) for command in message]
+        self.write(message, encoding)
+        return self.read(num, encoding)
+
+    # ------------------------------------------------------------------ control
+
+    def trigger(self) -> None:
+        """Trigger a measurement."""
+        self.__control("trigger", _CORE.DEVICE_TRIGGER)
+
+    def clear(self) -> None:
+        """Cancel commands and replies that are in progress."""
+        self.__control("clear", _CORE.DEVICE_CLEAR)
+
+    def remote(self) -> None:
+        """Lock the front panel."""
+        self.__control("remote", _CORE.DEVICE_REMOTE)
+
+    def local(self) -> None:
+        """Unlock the front panel."""
+        self.__control("local", _CORE.DEVICE_LOCAL)
+
+    def read_stb(self) -> int:
+        """Return the status byte."""
+        return int(self.__control("read_stb", _CORE.DEVICE_READSTB).status)
+
+    def lock(self) -> None:
+        """Lock the instrument for this client until `unlock` or `close`."""
+        channel, link = self.__open_link()
+        try:  # some instruments refuse every request that asks to wait
+            self.__call(channel, "lock", _CORE.DEVICE_LOCK, vxi11.lock_request(link, 0, 0))
+        except Vxi11Exception as error:
+            if error.err != vxi11.LOCKED_BY_ANOTHER_LINK or not self.lock_timeout:
+                raise
+            timeout = self.lock_timeout
+            request = vxi11.lock_request(link, vxi11.WAIT_FOR_LOCK, _milliseconds(timeout))
+            self.__call(channel, "lock", _CORE.DEVICE_LOCK, request, timeout=timeout)
+        self.locked = True
+
+    def unlock(self) -> None:
+        """Let other clients use the instrument."""
+        channel, link = self.__open_link()
+        self.__call(channel, "unlock", _CORE.DEVICE_UNLOCK, link)
+        self.locked = False
+
+    def abort(self) -> None:
+        """Cancel the call that another thread is making."""
+        channel, link = self.__open_link()
+        if not channel.is_busy:  # check that the link's connection has not ended
+            null = null_procedure(_CORE.program, _CORE.number)
+            with suppress(RpcError, TimeoutError):
+                self.__call(channel, "abort", null, timeout=0)
+        address = channel.address.with_endpoint(channel.address.host, self.abort_port)
+        timeout = self.timeout + _REPLY_MARGIN
+        connection = connect(address, timeout=timeout, record_marking="lenient")
+        with vxi11.DEVICE_ASYNC_1Client(connection) as client:
+            if error := client.DEVICE_ABORT(link):
+                raise Vxi11Exception(error, "abort")
+
+    # ------------------------------------------------------------------ service requests
+
+    def enable_srq(self, callback: Callable[[], object]) -> None:
+        """Call a function in a new thread whenever the instrument requests service.
+
+        For this, the instrument connects to this host over IPv4. Requests end with the link.
+        """
+        from rpcgen_py.runtime.transport.threaded_server import Server
+
+        channel, link = self.__open_link()
+        handle = os.urandom(16)
+
+        class Receiver(vxi11.DEVICE_INTR_1Server):
+            def DEVICE_INTR_SRQ(self, arg: vxi11.service_request, _context: object) -> None:
+                if arg.handle == handle:  # the instrument waits for this reply
+                    threading.Thread(target=callback, daemon=True).start()
+
+        if self.__srq_server is not None:
+            self.disable_srq()
+        server = self.__srq_server = Server()
+        server.add(Receiver())
+        port = server.listen(f"tcp://{channel.local_host}:0").port
+        server.start()
+        program, version = vxi11.DEVICE_INTR_1.program, vxi11.DEVICE_INTR_1.number
+        receiver = vxi11.interrupt_channel(
+            int(IPv4Address(channel.local_host)),
+            port,
+            program,
+            version,
+            vxi11.channel_transport.CHANNEL_TCP,
+        )
+        self.__call(channel, "enable_srq", _CORE.CREATE_INTR_CHAN, receiver)
+        request = vxi11.service_request_switch(link, enable=True, handle=handle)
+        self.__call(channel, "enable_srq", _CORE.DEVICE_ENABLE_SRQ, request)
+
+    def disable_srq(self) -> None:
+        """Stop calling the function for service requests."""
+        channel, link = self.__open_link()
+        request = vxi11.service_request_switch(link, enable=False, handle=b"")
+        self.__stop_srq_server()
+        self.__call(channel, "disable_srq", _CORE.DEVICE_ENABLE_SRQ, request)
+        self.__call(channel, "disable_srq", _CORE.DESTROY_INTR_CHAN)
+
+    def __stop_srq_server(self) -> None:
+        server, self.__srq_server = self.__srq_server, None
+        if server is not None:
+            server.stop()
+
+    # ------------------------------------------------------------------ the link
+
+    def __has_link(self) -> bool:
+        if self.__channel is not None and self.__channel.pid != os.getpid():
+            self.__disconnect()  # the link belongs to the parent process
+        return self.__channel is not None and self.link is not None
+
+    def __open_link(self) -> tuple[CoreChannel, int]:
+        """Return the link's channel and number. Never send the number over another channel."""
+        if not self.__has_link():
+            self.open()
+        return cast("CoreChannel", self.__channel), cast("int", self.link)
+
+    def __destroy_link(self) -> None:
+        if self.__has_link():
+            channel, link = self.__open_link()
+            with suppress(Vxi11Exception, RpcError, OSError):
+                self.__call(channel, "close", _CORE.DESTROY_LINK, link)
+        self.link, self.locked = None, False
+        self.__stop_srq_server()
+
+    @staticmethod
+    @atexit.register
+    def __destroy_all_links() -> None:
+        """Destroy the links at exit, since Python does not always collect objects then.
+
+        The connections stay open, because a program's `__del__` may still send a last command.
+        """
+        for reference in list(_open_instruments.values()):
+            if (instrument := reference()) is not None:
+                instrument.__destroy_link()  # noqa: SLF001 (of this class)
+
+    def __disconnect(self) -> None:
+        """Close the connection, and forget everything that belonged to it."""
+        channel = self.__channel
+        self.__channel = self.client = self.link = None
+        self.locked = False
+        self.__stop_srq_server()
+        if channel is not None:
+            _open_instruments.pop(channel, None)
+            channel.client.close()
+
+    def __terminator(self) -> bytes:
+        term_char = self.term_char or b""
+        return term_char.encode() if isinstance(term_char, str) else term_char
+
+    def __control(self, note: str, procedure: Procedure[..., Any]) -> Any:
+        """Call a procedure whose argument is a `device_request`."""
+        channel, link = self.__open_link()
+        request = vxi11.device_request(link, 0, 0, _milliseconds(self.timeout))
+        return self.__call(channel, note, procedure, request)
+
+    def __call(
+        self,
+        channel: CoreChannel,
+        note: str,
+        procedure: Procedure[..., Any],
+        *args: object,
+        timeout: float | None = None,
+    ) -> Any:
+        """Return the result of a call, or raise the error in it."""
+        seconds = (self.timeout if timeout is None else timeout) + _REPLY_MARGIN
+        try:
+            reply = channel.call(procedure, *args, timeout=seconds)
+        except ConnectionError:
+            if channel is self.__channel:  # unless another thread has connected again
+                self.__disconnect()
+            raise
+        error = getattr(reply, "error", reply)
+        if error == vxi11.INVALID_LINK:
+            self.__disconnect()
+        if error:
+            raise Vxi11Exception(error, note)
+        return reply
