@@ -11,7 +11,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import nfs3
-from tests.kvstore.cluster import Cluster, within
+from tests.kvstore.cluster import Cluster
 from tests.kvstore.nfs.mounted import (
     MountedVolume,
     credentials,
@@ -26,7 +26,8 @@ OLD = nfs3.nfstime3(981173106, 123456789)
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("nodes"), "--nfs") as nodes:
+    """Yield nodes that change nothing in the background, so that tests can count changes."""
+    with Cluster(tmp_path_factory.mktemp("nodes"), "--nfs", nfs_cleaner=False) as nodes:
         yield nodes
 
 
@@ -51,15 +52,13 @@ def other_host(cluster: Cluster) -> Iterator[MountedVolume]:
 
 
 def count_changes(store: kvstore.Store, work: Callable[[], object]) -> int:
-    """Return the number of changes that `work` makes.
-
-    This runs `work` three times, since nodes also make changes in the background.
-    """
+    """Return the number of changes that `work` makes. A second run must make as many."""
     revisions = [store.status().revision]
-    for _ in range(3):
+    for _ in range(2):
         work()
         revisions.append(store.status().revision)
-    return min(after - before for before, after in pairwise(revisions))
+    (change_count,) = {after - before for before, after in pairwise(revisions)}
+    return change_count
 
 
 def test_touch_updates_time(
@@ -76,17 +75,6 @@ def test_touch_updates_time(
         assert attributes.ctime != before.ctime
         assert other_host.stat("file").mtime.seconds >= start_time
     assert volume.read("file") == b"1"
-
-
-def test_times_follow_order_of_changes(store: kvstore.Store, volume: MountedVolume) -> None:
-    """`make` relies on this order, even though the node defers storing new files."""
-    for name in "stamp", "touched", "new", "touched":
-        volume.set(volume.create(name), time_attributes())
-    volume.create("last", nfs3.createmode3.EXCLUSIVE)
-    for _ in range(2):
-        mtimes = [volume.stat(name).mtime for name in ("stamp", "new", "touched", "last")]
-        assert mtimes == sorted(mtimes, key=lambda mtime: (mtime.seconds, mtime.nseconds))
-        assert within(10, lambda: all(map(store.get, ("stamp", "new", "touched"))))
 
 
 def test_time_is_kept_until_content_changes(

@@ -75,6 +75,17 @@ def test_mtime_is_time_of_last_change(store: kvstore.Store, volume: MountedVolum
         time.sleep(1)  # so that the next change gets a different mtime
 
 
+def test_times_follow_order_of_changes(store: kvstore.Store, volume: MountedVolume) -> None:
+    """`make` relies on this order, even though the node defers storing new files."""
+    for name in "stamp", "touched", "new", "touched":
+        volume.set(volume.create(name), time_attributes())
+    volume.create("last", nfs3.createmode3.EXCLUSIVE)
+    for _ in range(2):
+        mtimes = [volume.stat(name).mtime for name in ("stamp", "new", "touched", "last")]
+        assert mtimes == sorted(mtimes, key=lambda mtime: (mtime.seconds, mtime.nseconds))
+        assert within(10, lambda: all(map(store.get, ("stamp", "new", "touched"))))
+
+
 def test_unfinished_save_is_hidden_from_others(
     store: kvstore.Store, volume: MountedVolume, other_host: MountedVolume
 ) -> None:
