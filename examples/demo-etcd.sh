@@ -18,8 +18,10 @@ trap cleanup EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
+for name in $(env | grep -Eo '^(KVCTL|ETCD|ETCDCTL)_[A-Z0-9_]+'); do
+    unset "$name"
+done
 export XDG_STATE_HOME="$directory" ETCDCTL_API=3
-unset KVCTL_SERVER KVCTL_TIMEOUT KVCTL_OUTPUT KVCTL_NAMESPACE KVCTL_DURABLE KVCTL_CONSISTENCY
 
 # Print a command, and run it.
 run() {

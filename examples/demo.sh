@@ -19,7 +19,9 @@ trap 'exit 130' INT
 trap 'exit 143' TERM
 
 export XDG_STATE_HOME="$directory"
-unset KVCTL_SERVER KVCTL_TIMEOUT KVCTL_OUTPUT KVCTL_NAMESPACE KVCTL_DURABLE KVCTL_CONSISTENCY
+for name in $(env | grep -Eo '^KVCTL_[A-Z0-9_]+'); do
+    unset "$name"
+done
 
 # Ports 9001 to 9003, or others if these are taken.
 ports=$(python -c 'from kvstore.dev.cluster import free_ports; print(*free_ports(3, 9001))')

@@ -33,7 +33,9 @@ __all__ = ["start_node"]
 def start_node() -> Iterator[str]:
     """Start a node with an empty store, on any free port, and yield its address.
 
-    The node stops when the block or this process exits. Raises `RuntimeError` if startup fails.
+    In the block, KVCTL_SERVER names this node, and the other variables that configure clients are
+    unset. The node stops when the block or this process exits. Raises `RuntimeError` if startup
+    fails.
     """
     with subprocess.Popen(  # noqa: S603 (this module)
         [sys.executable, "-P", "-m", __name__],
@@ -48,11 +50,22 @@ def start_node() -> Iterator[str]:
         if not address:
             _, errors = process.communicate()
             raise RuntimeError(f"the store for tests did not start: {errors}")
+        old_variables = _replace_variables({"KVCTL_SERVER": address})
         try:
             yield address
         finally:
+            _replace_variables(old_variables)
             # Closing the pipe is not enough, because a forked process may keep it open.
             process.communicate("stop\n")
+
+
+def _replace_variables(variables: dict[str, str]) -> dict[str, str]:
+    """Replace all environment variables that configure clients. Return the old ones."""
+    # Without KVCTL_CLUSTER_DIR, `kvctl cluster` would act on the user's default cluster.
+    names = {name for name in os.environ if name.startswith("KVCTL_")} - {"KVCTL_CLUSTER_DIR"}
+    old_variables = {name: os.environ.pop(name) for name in names}
+    os.environ.update(variables)
+    return old_variables
 
 
 def main() -> None:

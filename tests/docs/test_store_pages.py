@@ -108,7 +108,8 @@ def test_readme_commands_for_etcd(user: dict[str, str]) -> None:
 
 
 def test_demo_prints_transcript_and_cleans_up(user: dict[str, str]) -> None:
-    result = run("sh", PROJECT / "examples/demo.sh", env=user | {"KVCTL_OUTPUT": "json"})
+    variables = {"KVCTL_OUTPUT": "json", "KVCTL_TLS": "1", "KVCTL_USER": "alice"}
+    result = run("sh", PROJECT / "examples/demo.sh", env=user | variables)
     output = result.stdout
     for documented_port, port in enumerate(re.findall(r"--port=(\d+)", output), 9001):
         output = output.replace(port, str(documented_port))
@@ -293,7 +294,7 @@ def test_migration_to_etcd(etcd: EtcdCluster, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_demo_with_etcd_cleans_up(etcd: EtcdCluster, tmp_path: Path) -> None:
-    script = f"unset ETCDCTL_ENDPOINTS; sh {PROJECT}/examples/demo-etcd.sh"
+    script = f"KVCTL_TLS=1 ETCD_NAME=mine sh {PROJECT}/examples/demo-etcd.sh"
     result = run_with_etcd(etcd, script, tmp_path, TMPDIR=str(tmp_path))
     assert result.returncode == 0, result.stderr
     assert re.search(r"^OK \(replicated by etcd, revision \d+\)$", result.stdout, re.MULTILINE)
