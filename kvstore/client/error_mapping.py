@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore import errors
 from kvstore._generated import kv
+from kvstore.config import DEFAULT_PORT
 from rpcgen_py.runtime.errors import (
     AuthError,
     AuthStat,
@@ -88,13 +90,14 @@ def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool)
         return rejection_class(_describe_rejection(failure, address))
     if isinstance(failure, UnknownHostError):
         return errors.NodeUnreachableError(str(failure), unreachable=(address,))
+    # etcd, and an HTTP port with TLS, do not reply, so only the usual numbers reveal the mistake.
+    is_http = re.search(r":(2379|910\d)$", address) or "'HTTP' instead of RPC" in str(failure)
+    hint = f"; {port_advice(address)}" if is_http else ""
     if isinstance(failure, NotSentError):
-        hint = "; check that kvd runs there" if isinstance(failure, ConnectError) else ""
+        hint = f"; check that kvd runs there{hint}" if isinstance(failure, ConnectError) else ""
         text = str(failure)
         subject = "cannot reach " if address in text else f"{address}: "
         return errors.NodeUnreachableError(f"{subject}{text}{hint}", unreachable=(address,))
-    # etcd does not reply to RPC calls, so only its default port reveals the mistake.
-    hint = "; this is etcd's usual port, and kvd's is 9001" if address.endswith(":2379") else ""
     if isinstance(failure, ReplyTimeout):
         advice = "; the change may still happen: read the keys to see" if may_have_executed else ""
         return errors.DeadlineExceededError(
@@ -108,7 +111,16 @@ def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool)
     error_class = errors.InvalidRequestError if is_invalid else errors.ProtocolError
     text = str(failure)
     prefix = "" if address in text else f"{address}: "
-    return error_class(f"{prefix}{text}{warning}", may_have_executed=may_have_executed)
+    return error_class(f"{prefix}{text}{hint}{warning}", may_have_executed=may_have_executed)
+
+
+def port_advice(address: str) -> str:
+    """Return the advice for an address that is meant for HTTP clients."""
+    host = re.sub(r"^\w+://|(:\d+)?(/.*)?$", "", address)
+    return (
+        "a node has two ports, and its HTTP port is only for etcd's clients and browsers; name its "
+        f"RPC port (kvd --port), by default {host}:{DEFAULT_PORT}"
+    )
 
 
 def store_closed_error(*, may_have_executed: bool) -> errors.StoreClosedError:
