@@ -26,6 +26,7 @@ from kvstore.etcd.key_space import (
     to_signed,
 )
 from kvstore.etcd.leases import EtcdLeases
+from kvstore.etcd.unused_leases import UnusedLeases
 from kvstore.etcd.watches import EtcdWatches
 from kvstore.mvcc import command_results
 from kvstore.mvcc.command_results import CommandResult, RequestError
@@ -62,7 +63,7 @@ MAX_UNFINISHED_RANGES: Final = 1000
 """Maximum number of ranges for which a node remembers the size of the next page."""
 
 MAX_LIMITED_CALLS: Final = 8
-"""Maximum number of changes in flight that return items. Each may take some megabytes."""
+"""Maximum number of calls in flight that return many items. Each may take some megabytes."""
 
 MAX_LISTED: Final = 100
 """Maximum number of namespaces in a reply. Each needs a call to etcd."""
@@ -100,9 +101,10 @@ class EtcdEngine:
         self._prefix = prefix
         self._address = address
         self._gets = JoinedGets(self.call)
-        self._limited_calls = asyncio.Semaphore(MAX_LIMITED_CALLS)
+        self._limited_calls = {kind: asyncio.Semaphore(MAX_LIMITED_CALLS) for kind in (False, True)}
         self._watches = EtcdWatches(client)
         self._leases = EtcdLeases(client, self.call, prefix)
+        self._unused_leases = UnusedLeases(client)
         self.lease_ttl, self.lease_list = self._leases.ttl, self._leases.list_after
         self._page_items: dict[tuple[bytes, kv.kv_page], int] = {}
         """The number of items to request for the next page of each range, oldest range first."""
@@ -120,7 +122,7 @@ class EtcdEngine:
         deadline = self._now() + START_TIMEOUT
         self._status = await self.client.call(methods.STATUS, pb.StatusRequest(), deadline)
         await self._read_policy(deadline)
-        for work in (self._check_health(), self._follow_policy()):
+        for work in (self._check_health(), self._follow_policy(), self._unused_leases.run()):
             self._tasks.add(asyncio.create_task(work))
 
     async def stop(self) -> None:
@@ -307,7 +309,8 @@ class EtcdEngine:
     ) -> CommandResult:
         match change:
             case commands.command_change_COMMAND_PUT(put=put):
-                put_reply = await self.call(methods.PUT, keys.put(put), deadline)
+                put_reply = await self.call(methods.PUT, put_request := keys.put(put), deadline)
+                self._unused_leases.record_put(put_request)
                 return command_results.PutDone(put_reply.header.revision, keys.previous(put_reply))
             case commands.command_change_COMMAND_DELETE(deletion=deletion):
                 request = keys.delete(deletion)
@@ -339,13 +342,17 @@ class EtcdEngine:
             op.request_put.prev_kv or op.request_delete_range.prev_kv for op in operations
         )
         call = self._call_limited if returns_items else self.call
-        return await call(methods.READ_TXN if all(is_range) else methods.TXN, request, deadline)
+        reply = await call(methods.READ_TXN if all(is_range) else methods.TXN, request, deadline)
+        for op in request.success if reply.succeeded else request.failure:
+            self._unused_leases.record_put(op.request_put)
+        return reply
 
     async def _call_limited(
         self, method: EtcdMethod[Reply], request: Message, deadline: float
     ) -> Reply:
-        """Make a change that returns items. etcd does not limit their size, so this node must."""
-        async with self._limited_calls:
+        """Make a call that returns items. etcd does not limit their size, so this node must."""
+        # Serializable reads must not wait behind calls that need a leader.
+        async with self._limited_calls[getattr(request, "serializable", False)]:
             return await self.call(method._replace(is_limited=True), request, deadline)
 
     async def _change_lease(
@@ -353,7 +360,9 @@ class EtcdEngine:
     ) -> CommandResult:
         match change:
             case commands.command_change_COMMAND_LEASE_GRANT(grant=grant):
-                return await self._leases.grant(grant, deadline)
+                granted = await self._leases.grant(grant, deadline)
+                self._unused_leases.record_grant(grant.lease)
+                return granted
             case commands.command_change_COMMAND_LEASE_REVOKE(revoked=lease_id):
                 return await self._leases.revoke(lease_id, deadline)
             case commands.command_change_COMMAND_LEASE_KEEPALIVE(kept=lease_id):
@@ -394,13 +403,17 @@ class EtcdEngine:
         request.serializable = header.consistency == kv.KV_SERIALIZABLE and not header.max_age_ms
         while True:
             try:
-                reply = await self.call(methods.RANGE, request, call.wait_deadline)
+                send = self._call_limited if request.limit > 1 else self.call
+                reply = await send(methods.RANGE, request, call.wait_deadline)
                 if self.revision < header.min_revision:
                     raise future_revision(header.min_revision, self.revision)
             except RequestError as error:
-                if error.code != kv.KV_FUTURE_REVISION or not request.serializable:
+                if error.code == kv.KV_TOO_LARGE and request.limit > 1:
+                    request.limit //= 2
+                elif error.code == kv.KV_FUTURE_REVISION and request.serializable:
+                    request.serializable = False  # the member may be behind the others
+                else:
                     raise
-                request.serializable = False  # the member may be behind the others
             else:
                 call.age_ms = kv.KV_AGE_UNKNOWN if request.serializable else 0
                 return reply

@@ -9,6 +9,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
 from kvstore.etcd.client import READ_TXN
 from kvstore.mvcc.command_results import RequestError
 
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 
 MAX_JOINED: Final = 100
 """Maximum number of gets in a transaction. By default, etcd allows 128 operations."""
+
+_LIMITED_TXN: Final = READ_TXN._replace(is_limited=True)
 
 
 class JoinedGet(NamedTuple):
@@ -45,17 +48,23 @@ class JoinedGets:
             self.task = asyncio.get_running_loop().create_task(self._run())
 
     async def _run(self) -> None:
-        while gets := self._pending[:MAX_JOINED]:
-            del self._pending[:MAX_JOINED]
+        max_gets = MAX_JOINED
+        while gets := self._pending[:max_gets]:
+            del self._pending[:max_gets]
             keys = dict.fromkeys(get.key for get in gets)  # each once, as its value may be large
             ranges = [pb.RequestOp(request_range=pb.RangeRequest(key=key)) for key in keys]
             deadline = max(get.deadline for get in gets)
+            method = _LIMITED_TXN if len(keys) > 1 else READ_TXN
             try:
-                reply = await self._call(READ_TXN, pb.TxnRequest(success=ranges), deadline)
+                reply = await self._call(method, pb.TxnRequest(success=ranges), deadline)
             except RequestError as error:
+                if error.code == kv.KV_TOO_LARGE and len(keys) > 1:
+                    self._pending[:0], max_gets = gets, len(gets) // 2
+                    continue
                 for get in gets:
                     get.callback(error)
             else:
+                max_gets += max_gets < MAX_JOINED  # the next values may be smaller
                 responses = dict(zip(keys, reply.responses, strict=True))
                 for get in gets:
                     get.callback(responses[get.key].response_range)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from collections.abc import Iterator
@@ -18,14 +19,15 @@ from kvstore.etcd.engine import FIRST_PAGE_ITEMS
 from kvstore.server.options import parse
 from tests.certificates import authority
 from tests.kvstore.changes import delete_op, put_op, range_op, single, txn_op
-from tests.kvstore.cluster import kvctl, run_in_threads, within
+from tests.kvstore.cluster import fetch, kvctl, run_in_threads, within
 from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd, StartEtcd
 from tests.kvstore.service.calls import arguments
+from tests.ports import free_ports
 
 
 @pytest.fixture(scope="module")
 def node(etcd: EtcdCluster) -> Iterator[EtcdKvd]:
-    with EtcdKvd(etcd) as node:
+    with EtcdKvd(etcd, f"--http-port={free_ports(1)[0]}") as node:
         yield node
 
 
@@ -46,6 +48,64 @@ def test_status_omits_unknown_numbers(node: EtcdKvd) -> None:
     for name in ("role", "leader_address", "keys", "log_bytes", "commit_index"):
         assert status[name] is None
     assert re.search("^keys: -$", node.ctl("status").decode(), re.MULTILINE)
+
+
+def test_node_has_no_role(node: EtcdKvd) -> None:
+    assert b"leader=" not in node.ctl("status")
+    _, metrics = fetch(int(node.options[0].removeprefix("--http-port=")), "/metrics")
+    assert re.findall(r"^kvd_\w*(?:leader|voter).*", metrics, re.MULTILINE) == [
+        "kvd_has_leader 1.0"
+    ]
+
+
+def test_lease_ends_with_its_last_key(etcd: EtcdCluster, node: EtcdKvd) -> None:
+    with kvstore.connect(node.server, timeout=60) as store:
+
+        def leases() -> set[int]:
+            return {info.lease for info in store.leases()}
+
+        old_leases = leases()
+        # These must stay: one whose id etcd has chosen, and one that never had a key.
+        foreign_lease = int(etcd.ctl("lease", "grant", "600").split()[1], 16)
+        store.put("ttl/replaced", "1", lease=foreign_lease)
+        new_lease = store.lease_grant(600, lease=kv.KV_LEASE_OF_KEYS).lease
+        txn = store.txn().when("ttl/missing", mod_revision=1)
+        txn.then.put("ttl/missing", "1", lease=new_lease)
+        txn.commit()
+
+        store.update(["ttl/first", "ttl/second"], lambda *_: ["1", "2"], ttl=600)
+        store.delete("ttl/first")
+        for key in "replaced", "replaced", "permanent", "deleted/1", "deleted/2", "foreign":
+            store.put(f"ttl/{key}", "1", ttl=600)
+        for _ in range(2):
+            store.update("ttl/updated", lambda _: "1", ttl=600)
+        store.put("ttl/permanent", "2")
+        store.delete(prefix="ttl/deleted/")
+        etcd.ctl("del", "/kv/ttl/foreign")
+
+        used_leases = {item.lease for item in store.range(prefix="ttl/") if item.lease}
+        assert len(used_leases) == 3
+        expected = used_leases | {foreign_lease, new_lease}
+        assert within(60, lambda: leases() - old_leases == expected)
+
+
+@pytest.mark.slow
+def test_large_values_need_little_memory(etcd: EtcdCluster) -> None:
+    keys = [f"huge/{number}" for number in range(64)]
+
+    async def get_all(server: str) -> list[kvstore.Item | None]:
+        async with kvstore.connect_async(server, timeout=60) as store:
+            return await asyncio.gather(*map(store.get, keys))
+
+    with EtcdKvd(etcd) as node, kvstore.connect(node.server, timeout=60) as store:
+        for key in keys:
+            store.put(key, bytes(1_000_000))
+        assert [item.key.decode() for item in store.range(prefix="huge/")] == sorted(keys)
+        assert [item and item.key.decode() for item in asyncio.run(get_all(node.server))] == keys
+        status = Path(f"/proc/{node.process.pid}/status").read_text()
+        (peak_kib,) = re.findall(r"VmHWM:\s+(\d+) kB", status)
+        assert int(peak_kib) < 200 << 10
+        store.delete(prefix="huge/")
 
 
 def test_concurrent_gets_share_transactions(etcd: EtcdCluster, node: EtcdKvd) -> None:
