@@ -179,9 +179,7 @@ def _current_members(nodes: Sequence[LocalNode], report: Callable[[str], None]) 
         else:
             members.append(node)
     if not members:
-        raise ClusterError(
-            "all nodes were removed from their cluster; delete it with kvctl cluster wipe"
-        )
+        raise ClusterError("all nodes were removed from their cluster; choose another --dir")
     return members
 
 
@@ -406,7 +404,7 @@ def wipe(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
         raise ClusterError(
             f"{directory.path}: has restored data, and wipe deletes only what kvctl cluster start "
             f"created; run kvctl cluster stop --dir={quote(str(directory.path))}, and delete the "
-            "directory yourself"
+            "directory yourself if you no longer need the data"
         )
     with directory.locked():
         _stop(nodes, report)

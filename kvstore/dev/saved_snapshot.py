@@ -135,9 +135,7 @@ def check_replaceable(path: Path, kind: str, is_kind: Callable[[bytes], bool]) -
         with path.open("rb") as file:
             head = file.read(_PIECE_SIZE)
         if head and not is_kind(head):
-            raise InvalidRequestError(
-                f"{path}: exists, and is not {kind}; delete it, or choose another file"
-            )
+            raise InvalidRequestError(f"{path}: exists, and is not {kind}; choose another file")
 
 
 @contextmanager

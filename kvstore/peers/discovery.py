@@ -411,9 +411,13 @@ class SeedSearch:
         return 0
 
     def _warn_of_other_cluster(self, hello: raft.hello, address: str) -> None:
-        advice = "to put both into one cluster, start the wrong one with an empty --data-dir"
+        advice = f"stop that node, run `kvctl member add {address}` here, and start it as that says"
         if hello.cluster_id:
             membership = f"belongs to cluster {hello.cluster_id:016x}"
+            advice = (
+                "each has its own data, so keep both directories. To move that node here, copy its "
+                f"keys with kvctl export and import. Then {advice}, with a new --data-dir"
+            )
             if hello.node in self._rules.members:  # the other hosts still run on the old data
                 advice = "after a restore or repair, start each node on its new data directory"
         elif hello.node in self._rules.members:

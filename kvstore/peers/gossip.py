@@ -176,7 +176,8 @@ class MemberGossip:
             if address:
                 messages[node] = (
                     f"node {node}: another process, at {address}, has a copy of its data "
-                    "directory; stop that process, and delete the copy"
+                    "directory; stop that process, and keep the copy until you know that no data "
+                    "is missing"
                 )
         return messages
 

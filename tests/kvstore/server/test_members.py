@@ -16,12 +16,33 @@ import kvstore
 from kvstore import errors
 from kvstore.client.admin import Admin
 from tests.kvstore.cluster import READY_WITHIN, Cluster, Kvd, fetch, kvctl, within
+from tests.network_namespaces import command
 from tests.ports import free_ports
 
 
 def is_reachable(operator: Admin, node: int) -> bool:
     members = {member.node_id: member for member in operator.members().members}
     return members[node].reachable
+
+
+@pytest.mark.slow
+def test_single_node_with_peers_keeps_its_data(tmp_path: Path) -> None:
+    """The test follows the advice of the node, and then that of kvctl."""
+    with Kvd(tmp_path / "first") as first:
+        first.ctl("put", "k", "precious")
+    second = Kvd(tmp_path / "second", "--id=2", f"--peers={first.server}")
+    # A peer that does not exist keeps this node waiting, so the first one can meet it.
+    waiting = Kvd(second.directory, "--id=2", "--peers=localhost:1", port=second.port)
+    first.options = (f"--peers={second.server}",)
+    first.program = ["sh", "-c", 'exec "$0" "$@" 2>&1', command("kvd")]  # to wait for a warning
+    with first.launched():
+        first.wait_until_ready()
+        with waiting.launched():
+            advice = first.wait_for("--peers names .*`kvctl (.*)`")[1]
+        assert f"kvd --id=2 --port={second.port}".encode() in first.ctl(*advice.split())
+        with second.launched():
+            second.wait_until_ready()
+            assert second.ctl("get", "k") == b"precious\n"
 
 
 @pytest.mark.slow
@@ -318,12 +339,12 @@ def check_removal_is_reported(node: Kvd, port: int) -> None:
     error_output = node.stop()
     assert node.process.returncode == 0
     assert error_output.count(REMOVAL_MESSAGE) == 1, error_output
-    assert f": stop it, and delete its data directory {node.directory}" in error_output
+    assert f": stop it, and keep its data directory {node.directory}" in error_output
     assert "kvctl member add" in error_output
     code, error = node.run_to_exit()
     assert (code, error.count("\n")) == (4, 1)  # systemd does not restart on exit code 4
     assert REMOVAL_MESSAGE in error
-    assert f": delete its data directory {node.directory}" in error  # no "stop it" this time
+    assert f": keep its data directory {node.directory}" in error  # no "stop it" this time
 
 
 @pytest.mark.slow

@@ -62,7 +62,7 @@ def test_clients_ignore_reinstalled_node(tmp_path: Path, number: int, node_id: i
             assert "is a cluster of its own" in reinstalled_node.stop()
             code, error = reinstalled_node.run_to_exit()
             assert code == REMOVED
-            assert "keep one of them" in error
+            assert "run only one of them" in error
 
 
 def other_clusters(node: Server) -> set[int]:
@@ -84,7 +84,7 @@ def test_new_cluster_serves_until_old_majority_returns(tmp_path: Path) -> None:
             store.put("precious", "newer")
             cluster.nodes[3].start()
             assert within(
-                60, lambda: b"keep one of them" in kvctl("health", server=new.server).stdout
+                60, lambda: b"run only one of them" in kvctl("health", server=new.server).stdout
             )
 
 
