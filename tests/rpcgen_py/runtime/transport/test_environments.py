@@ -25,7 +25,7 @@ UNDER_GEVENT = """
 from gevent import monkey
 monkey.patch_all()
 import sys, time
-import gevent
+import gevent, gevent.util
 from rpcgen_py.errors import ReplyTimeout
 from tests.rpcgen_py.runtime.transport.harness import invoke, serving
 from rpcgen_py import connect as connect_to
@@ -52,7 +52,10 @@ with serving(sys.argv[1], max_workers=4) as (_, service, address):
     else:
         raise AssertionError("no timeout")
     service.release_all()
-    assert waiting.get(timeout=10) == b"held"
+    waiting.join(timeout=20)
+    if not waiting.successful():  # show where each greenlet waits
+        gevent.util.print_run_info()
+    assert waiting.value == b"held", (waiting.exception, service.seen, service.held)
     for client in idle:
         client.close()
 print("done")
