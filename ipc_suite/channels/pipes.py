@@ -19,6 +19,7 @@ from stat import S_ISFIFO
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
+from ipc_suite.channels.interface import Inbox
 from ipc_suite.channels.one_way import (
     SOURCE_SIZE,
     MailboxReceiver,
@@ -56,6 +57,7 @@ class _FifoReceiver(MailboxReceiver):
         self._poll = select.poll()
         self._poll.register(self._read_end, select.POLLIN)
         self._messages: deque[bytes] = deque()
+        self._inbox = Inbox(self._messages)
         self._rest = b""
         self._unfinished: dict[bytes, bytearray] = {}  # by source, least recently updated first
         self._unfinished_bytes = 0
@@ -74,14 +76,15 @@ class _FifoReceiver(MailboxReceiver):
             seconds = next(timeouts)
             if self._poll.poll(None if seconds is None else seconds * 1000):
                 self._parse(self._rest + os.read(self._read_end, _READ_SIZE))
-        return self._messages.popleft()
+        return self._inbox.take()
 
     def fileno(self) -> int:
-        """Return the reading end."""
-        return self._read_end
+        """Return the inbox's descriptor."""
+        return self._inbox.fileno(self._read_end)
 
     def close(self) -> None:
         """Close the FIFO."""
+        self._inbox.close()
         if self._read_end >= 0:
             os.close(self._read_end)
             self._read_end = -1
