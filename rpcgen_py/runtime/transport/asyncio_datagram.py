@@ -14,20 +14,29 @@ from rpcgen_py.runtime.errors import (
     ConnectError,
     NotSentError,
     RemoteSystemError,
-    ReplyError,
     ReplyTimeout,
     RpcError,
 )
 from rpcgen_py.runtime.program import null_procedure
 from rpcgen_py.runtime.transport.asyncio_sockets import first_result, resolve_async
-from rpcgen_py.runtime.transport.client_options import ClientSockets, Retransmission
+from rpcgen_py.runtime.transport.client_options import (
+    ClientSockets,
+    Retransmission,
+    expecting_reply,
+    keep_trying_async,
+)
 from rpcgen_py.runtime.transport.connection import (
     AsyncConnection,
     clamp_delay,
     close_unreferenced,
     pack_arguments,
 )
-from rpcgen_py.runtime.transport.datagram_client import RECEIVE_SIZE, DatagramClient, with_tcp_hint
+from rpcgen_py.runtime.transport.datagram_client import (
+    PROBE_TIMEOUT,
+    RECEIVE_SIZE,
+    DatagramClient,
+    with_tcp_hint,
+)
 from rpcgen_py.runtime.transport.happy_eyeballs import interleave_families
 from rpcgen_py.runtime.transport.sockets import host_of
 
@@ -83,7 +92,6 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
 
     def __init__(self, settings: ClientSettings, addrinfos: list[AddrInfo]) -> None:
         DatagramClient.__init__(self, settings, addrinfos)
-        self._settings = settings
         self._lookup: asyncio.Task[None] | None = None
         self._reader: asyncio.Task[None] | None = None  # on Windows
         if not self._addrinfos:
@@ -132,8 +140,10 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
         try:
             return await self._call(procedure, args, deadline)
         except ConnectError:  # the server has not executed the call
+            if wait := self._settings.wait_for_ready:
+                await keep_trying_async(partial(send_probe_async, self._settings), deadline)
             await self._look_up(procedure, deadline)
-            if self._addrinfo == addrinfo:
+            if self._addrinfo == addrinfo and not wait:
                 raise
         return await self._call(procedure, args, deadline)
 
@@ -214,12 +224,8 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
             address=address, core=ClientCore(), sockets=ClientSockets()
         )
         async with AsyncDatagramConnection(settings, [addrinfo]) as connection:
-            try:
+            with expecting_reply(address):
                 await connection.call(null, b"", self.timeout / 2)
-            except (NotSentError, ReplyError):
-                raise
-            except RpcError:  # even an error shows that a server is there
-                pass
         return addrinfo
 
     async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
@@ -299,6 +305,15 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
             self._fail_calls(received)
         else:
             self._handle_datagram(received)
+
+
+async def send_probe_async(settings: ClientSettings, deadline: float) -> None:
+    """Raise `ConnectError` unless the server replies to a probe."""
+    settings = settings.for_probe(settings.address, deadline)
+    addrinfos = await resolve_async(settings.address, settings.timeout)
+    async with AsyncDatagramConnection(settings, addrinfos) as connection:
+        with expecting_reply(settings.address):
+            await connection.call(settings.probe, b"", min(deadline - monotonic(), PROBE_TIMEOUT))
 
 
 def _on_readable(reference: ref[AsyncDatagramConnection], sock: DatagramSocket) -> None:

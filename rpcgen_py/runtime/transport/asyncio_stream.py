@@ -28,7 +28,12 @@ from rpcgen_py.runtime.transport.asyncio_sockets import (
     connect_stream,
     open_stream,
 )
-from rpcgen_py.runtime.transport.client_options import Backoff, Keepalive
+from rpcgen_py.runtime.transport.client_options import (
+    Backoff,
+    Keepalive,
+    expecting_reply,
+    keep_trying_async,
+)
 from rpcgen_py.runtime.transport.connection import (
     AsyncConnection,
     clamp_delay,
@@ -353,25 +358,26 @@ class AsyncStreamConnection(AsyncConnection):
         try:
             # Reserve half of the time for asking rpcbind for the current address and retrying.
             first_deadline = (monotonic() + deadline) / 2 if sockets.can_ask_rpcbind else deadline
-            return await connect_stream(self._address, first_deadline, sockets)
+            return await self._connect_stream(first_deadline)
         except ConnectError:
             if not sockets.can_ask_rpcbind:
                 raise
         seconds = (deadline - monotonic()) / 2
         self._address = await asyncio.to_thread(sockets.ask_rpcbind, self._address, seconds)
-        return await connect_stream(self._address, deadline, sockets)
+        return await self._connect_stream(deadline)
+
+    async def _connect_stream(self, deadline: float) -> socket.socket:
+        settings, address = self._settings, self._address
+        if settings.wait_for_ready and not settings.sockets.has_user_socket:
+            async with AsyncStreamConnection(settings.for_probe(address, deadline)) as connection:
+                with expecting_reply(address):
+                    await connection.call(settings.probe, b"")
+        return await connect_stream(address, deadline, settings.sockets)
 
     async def _connect(self) -> None:
-        settings, backoff = self._settings, Backoff()
-        deadline = monotonic() + self.timeout
-        while True:
-            try:
-                sock = self._socket = await self._open_socket(deadline)
-                break
-            except ConnectError:
-                if (pause := settings.retry_delay(backoff, deadline)) is None:
-                    raise
-            await asyncio.sleep(pause)
+        settings, deadline = self._settings, monotonic() + self.timeout
+        sock = await keep_trying_async(self._open_socket, deadline, wait=settings.wait_for_ready)
+        self._socket = sock
         protocol = ClientProtocol(
             self._core,
             settings.max_record,
