@@ -9,6 +9,7 @@ from time import perf_counter, sleep
 from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.progress import progress
+from rpcgen_py.runtime.address import Address, parse_address
 from rpcgen_py.runtime.errors import (
     BadReplyError,
     CallRejectedError,
@@ -16,6 +17,7 @@ from rpcgen_py.runtime.errors import (
     GarbageArgumentsError,
     ProcedureUnavailableError,
     ProgramMismatchError,
+    ProgramNotRegisteredError,
     ProgramUnavailableError,
     RemoteSystemError,
     ReplyTimeout,
@@ -25,13 +27,13 @@ from rpcgen_py.runtime.errors import (
 )
 from rpcgen_py.runtime.program import Version, null_procedure
 from rpcgen_py.runtime.rpcbind.listing import addresses_on, list_services
-from rpcgen_py.runtime.rpcbind.locate import find_reachable_address
+from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address
 from rpcgen_py.runtime.transport.client import connect
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from rpcgen_py.runtime.address import Address
+    from rpcgen_py.runtime.rpcbind.locate import Netid
     from rpcgen_py.runtime.transport.client_options import ConnectOptions
     from rpcgen_py.runtime.transport.connection import Connection
 
@@ -39,6 +41,7 @@ _MAX_VERSIONS: Final = 32
 """Number of versions to list below the newest one, because a server can announce any range."""
 
 _THREADS: Final = 32
+_NETIDS: Final[tuple[Netid, ...]] = ("tcp", "udp")
 
 
 class Probe:
@@ -155,6 +158,26 @@ def probe_registered(host: str, timeout: float) -> list[Probe]:
             probe.versions.append(service.version)
             probe.owner = service.owner
     return list(probes.values())
+
+
+def probe_program(host: str, program: int, versions: Sequence[int], timeout: float) -> list[Probe]:
+    """Return a probe for each address of one program on a host.
+
+    If the portmapper cannot list its services, as in many instruments, ask it for each version.
+    """
+    try:
+        return [probe for probe in probe_registered(host, timeout / 2) if probe.program == program]
+    except RpcError:
+        probes: list[Probe] = []
+    # Such portmappers may ignore the version. If there is a choice, the server has to name its own.
+    known_versions = versions if len(versions) == 1 else ()
+    for netid in _NETIDS:
+        for number in versions:
+            with suppress(ProgramNotRegisteredError):
+                address = find(host, Version("", program, number, ()), netid, timeout=timeout / 2)
+                probes.append(Probe(program, parse_address(address), known_versions))
+                break
+    return probes
 
 
 def call_all(

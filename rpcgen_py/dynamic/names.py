@@ -104,28 +104,6 @@ def _suggest(name: str, candidates: Sequence[str]) -> str:
     return f" (did you mean {by_lower[matches[0]]}?)" if matches else ""
 
 
-def find_program(unit: ir.Unit, name: str | None) -> ir.Program:
-    """Return the program with this name or number. Without a name, return the only program.
-
-    Raises `LookupError` if there is no match or more than one. The message lists the candidates.
-    """
-    programs = [
-        definition
-        for module in unit.inputs
-        for definition in unit.modules[module].definitions
-        if isinstance(definition, ir.Program)
-    ]
-    matches = [program for program in programs if _has_name_or_number(program, name)]
-    if len(matches) == 1:
-        return matches[0]
-    names = [program.name for program in programs]
-    if not names:
-        raise LookupError("the file declares no program")
-    if name is None or matches:
-        raise LookupError(f"the file declares several programs; name {_join(names, 'or')}")
-    raise LookupError(f"{name}: no such program{_suggest(name, names)}; there are {_join(names)}")
-
-
 def find_type(unit: ir.Unit, name: str) -> ir.Ref:
     """Return the type called `name`, in the input files or the files that they include.
 

@@ -8,7 +8,12 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from rpcgen_py.runtime.address import Address
-from rpcgen_py.runtime.errors import CallRejectedError, ConnectError, RpcError
+from rpcgen_py.runtime.errors import (
+    CallRejectedError,
+    ConnectError,
+    ProcedureUnavailableError,
+    RpcError,
+)
 from rpcgen_py.runtime.rpcbind.client import NETIDS, Rpcbind, user_rpcbind_address
 from rpcgen_py.runtime.rpcbind.locate import (
     MIN_TIMEOUT,
@@ -55,7 +60,7 @@ def list_services(host: str, *, timeout: float = 5.0) -> list[Service]:
     if replies:
         return list(dict.fromkeys(service for services in replies for service in services))
     for _, problem in problems:
-        if isinstance(problem, CallRejectedError):
+        if isinstance(problem, CallRejectedError | ProcedureUnavailableError):
             raise problem
     raise no_reply_error(host, problems)
 

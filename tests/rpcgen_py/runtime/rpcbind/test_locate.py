@@ -14,6 +14,7 @@ from typing import Any, Literal, get_args
 
 import pytest
 
+from rpcgen_py.cli.main import main
 from rpcgen_py.runtime._generated.rpcbind import RPCBVERS4Server, rp__list, rpcb
 from rpcgen_py.runtime.address import Address, parse_address
 from rpcgen_py.runtime.errors import (
@@ -30,6 +31,7 @@ from rpcgen_py.runtime.rpcbind import locate
 from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address, parse_registered_address
 from rpcgen_py.runtime.rpcbind.registration import Registration, services_of
+from rpcgen_py.runtime.transport.client_options import Backoff
 from rpcgen_py.runtime.transport.threaded_server import Server
 from sunrpc_calc._generated.calc import CALC_PROG
 from tests.network_namespaces import PrivateHost, command, first_line
@@ -266,6 +268,50 @@ def test_missing_service_is_reported_despite_portmapper_quirk(
 ) -> None:
     with quirky_portmapper(quirk, "both", {}), pytest.raises(ProgramNotRegisteredError):
         find("127.0.0.1", SERVICE, timeout=30)
+
+
+@pytest.mark.parametrize("over", ["tcp", "udp"])
+def test_ping_works_if_portmapper_has_only_getport(
+    bare_host: Path, over: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    address = f"tcp://127.0.0.1:{PORTS['tcp']}"
+    instrument = NullService(Version("DEVICE_CORE_1", 395183, 1, procedures=()))
+    file = str(CALC.with_name("vxi11.x"))
+    with (
+        quirky_portmapper("reports its version", over, {"tcp": PORTS["tcp"]}),
+        hosting(instrument, at=address),
+    ):
+        for names, code in ([file], 0), (["vxi11"], 0), ([file, "DEVICE_ASYNC"], 1):
+            assert main(["ping", "-c", "1", "--timeout=30", "127.0.0.1", *names]) == code
+            assert address in capsys.readouterr().out
+        assert main(["services", "127.0.0.1"]) == 1
+    assert "rpcgen-py ping 127.0.0.1 vxi11" in capsys.readouterr().err
+
+
+def test_find_waits_for_rpcbind_and_for_live_entry(
+    bare_host: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each pause of `find` lets the host get one step further."""
+    ports: dict[str, int] = {}
+    other_program = NullService(Version("OTHER", 301, 1, procedures=()))
+    with ExitStack() as stack:
+        steps: list[Callable[[], object]] = [
+            lambda: stack.enter_context(quirky_portmapper("reports its version", "tcp", ports)),
+            lambda: ports.update(tcp=1025),  # the entry of a server that was killed
+            lambda: stack.enter_context(hosting(other_program, at="tcp://127.0.0.1:1025")),
+            lambda: ports.update(tcp=stack.enter_context(hosting(NullService(SERVICE))).port),
+        ]
+
+        def take_step(_backoff: Backoff) -> float:
+            steps.pop(0)()
+            return 0
+
+        monkeypatch.setattr(Backoff, "next", take_step)
+        with pytest.raises(ConnectError):
+            find("127.0.0.1", SERVICE, timeout=30)
+        assert len(steps) == 4
+        address = find("127.0.0.1", SERVICE, timeout=30, wait_for_ready=True)
+        assert (address, steps) == (f"tcp://127.0.0.1:{ports['tcp']}", [])
 
 
 CALC = Path(__file__).parents[4] / "interfaces" / "calc.x"
