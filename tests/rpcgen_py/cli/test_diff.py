@@ -70,7 +70,14 @@ def commit() -> None:
             1,
             "HEAD:api.x:4:44: P.V.GET: procedure 2 of version 1 of program 0x20000001 removed\n",
         ),
-        (NEW_FILE, "--against git:HEAD new.x api.x", 0, ""),
+        ({"new.x": "struct other { int a; };"}, "--against git:HEAD new.x api.x", 0, ""),
+        (NEW_FILE, "--against git:HEAD new.x", 1, "new.x:2:26: state.DONE: value 2 added\n"),
+        (
+            {"api.x": NEW_FILE["new.x"]},
+            "--against git:HEAD a*.x",
+            1,
+            "api.x:2:26: state.DONE: value 2 added\n",
+        ),
     ],
 )
 def test_each_difference_is_one_line(
@@ -99,6 +106,53 @@ def test_include_directory_comes_from_revision(run: Run) -> None:
     assert out == "sub/common.x:1:16: name: string<8> became string<4>\n"
 
 
+@pytest.mark.usefixtures("repository")
+def test_moved_files_are_compared(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("api.x").unlink()
+    Path("common.x").unlink()
+    moved = OLD.replace("common", "types")
+    write({"sub/jobs.x": moved, "sub/types.x": COMMON, "sub/new.x": "const NEW = 1;"})
+    monkeypatch.chdir("sub")
+    command = "diff --against git:HEAD jobs.x types.x new.x"
+    assert run(command)[:2] == (0, "")
+    write({"types.x": SHORTER_COMMON})
+    assert run(command)[:2] == (1, "types.x:1:16: name: string<8> became string<4>\n")
+    write({"types.x": COMMON, "jobs.x": "program Q { version W { int F(int) = 1; } = 1; } = 9;"})
+    code, out, _ = run(command)
+    assert code == 1
+    assert "HEAD:api.x:4:22: P.V.PUT: procedure 1 of version 1 of program 0x20000001 removed" in out
+
+
+@pytest.mark.usefixtures("repository")
+def test_unknown_old_version_is_not_passed(run: Run) -> None:
+    write({"calc.x": '#include "missing.x"', "jobs.xdr": STATES})
+    commit()
+    write({"jobs.xdr": STATES.replace("IDLE, ", "")})
+    assert run("diff --against git:HEAD jobs.xdr").code == 1
+    Path("calc.x").unlink()
+    assert run("diff --against git:HEAD calc.x").code == 2  # although the package has a calc.x
+    assert run("diff --against git:HEAD misspelled.x").code == 2
+    write({"new.x": STATES})
+    code, _, err = run("diff --against git:HEAD new.x")
+    assert code == 2
+    assert "HEAD:calc.x:1:1: missing.x was not found" in err
+
+
+@pytest.mark.parametrize(
+    ("included", "change"),
+    [
+        ("const OK = 1;", "OK: value 1 became 2"),
+        ("typedef int saved[1];", "saved: int[1] became int[2]"),
+        ("program Q { version W { void F(void) = 1; } = 3; } = 9;", "Q.W.F: number 1 became 2"),
+    ],
+)
+def test_included_definitions_are_compared(run: Run, included: str, change: str) -> None:
+    write({"common.x": COMMON + included, "new/common.x": COMMON + included.replace("1", "2")})
+    write({"new/api.x": OLD})
+    code, out, _ = run("diff api.x new/api.x")
+    assert (code, out.partition(": ")[2]) == (1, f"{change}\n")
+
+
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -124,7 +178,7 @@ def test_new_file_has_no_differences(run: Run, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.chdir("other")
     git("init", "-q")  # a repository without commits
     assert run("diff --against git:HEAD api.x") == (
-        0, "", "rpcgen-py diff: api.x: not in HEAD; nothing to compare\n"
+        0, "", "rpcgen-py diff: api.x: not in HEAD; looking for it under other names\n"
     )  # fmt: skip
 
 

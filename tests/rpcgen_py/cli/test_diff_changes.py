@@ -323,6 +323,60 @@ def test_null_procedure_may_be_removed(
     assert differences(old, new) == expected
 
 
+CODES = "const OK = 0; const BUSY = 1;"
+
+USES_A = STRUCT_A + "program P { version V { void F(a) = 1; } = 1; } = 1;"
+
+TWO_PROGRAMS = """
+program P {{ version V {{ void GET(int) = 1; }} = 1; }} = {};
+program Q {{ version W {{ void DROP(int) = 1; }} = 1; }} = {};
+"""
+
+ARMS = "union t switch (int kind) {{ case {}: int meters; case {}: int feet; }};"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (CODES, "const OK = 1; const BUSY = 0;", "OK: value 0 became 1; BUSY: value 1 became 0"),
+        (CODES, "const FINE = 0; const BUSY = 1; const DENIED = 2;", ""),
+        (CODES, "const FINE = 2; const BUSY = 1;", "OK: removed"),
+        ("const A = 0; const B = 0;", "const C = 0; const D = 1;", "A: removed"),
+        ("#define OK 0", "#define OK 1", "OK: value 0 became 1"),
+        (STRUCT_A + "struct b { a y; };", "struct d { c y; }; struct c { int x; };", ""),
+        (STRUCT_A, "struct c { hyper x; };", "a: removed"),
+        (EQUAL_STRUCTS, "struct b { int x; }; struct d { hyper x; };", "c: removed"),
+        (
+            USES_A + "struct c { int x; };",
+            USES_A.replace("struct a", "struct b").replace("(a)", "(b)") + "struct d { bool x; };",
+            "c: removed",
+        ),
+        (
+            ARMS.format(0, 1),
+            ARMS.format(1, 0),
+            "t.case 1: feet became meters; t.case 0: meters became feet",
+        ),
+        (
+            TWO_PROGRAMS.format(1, 2),
+            TWO_PROGRAMS.format(2, 1),
+            (
+                "P.V.GET: replaces Q.W.DROP as procedure 1 of version 1 of program 0x2; "
+                "Q.W.DROP: replaces P.V.GET as procedure 1 of version 1 of program 0x1"
+            ),
+        ),
+        (
+            "program P { version V { void PING(void) = 0; } = 1; } = 1;",
+            "program P { version V { void PING(void) = 0; } = 1; } = 2;",
+            "P.V.PING: procedure 0 of version 1 of program 0x1 removed",
+        ),
+    ],
+)
+def test_names_may_change_but_not_their_meaning(
+    old: str, new: str, expected: str, load_text: LoadText
+) -> None:
+    assert without_positions(differences(load_text(old), load_text(new))) == expected
+
+
 def test_removed_type_has_old_position(load_text: LoadText) -> None:
     old, new = load_text("\n\nstruct a { int x; };"), load_text("const C = 1;")
     assert differences(old, new) == ["old.x:3:8: a: removed"]
