@@ -5,7 +5,7 @@ Generated modules describe their types, so this needs no `.x` file.
 
 from __future__ import annotations
 
-import sys
+from importlib import import_module
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, get_args, overload
 
@@ -60,7 +60,7 @@ def from_dict(kind: Any, form: dict[str, Any]) -> Any:
     if arm is kind:
         return kind.from_xdr(data)
     # A union has no class with `from_xdr`, so call its decoder.
-    value, _ = getattr(sys.modules[arm.__module__], f"unpack_{type_.name}")(data, 0, len(data))
+    value, _ = getattr(import_module(arm.__module__), f"unpack_{type_.name}")(data, 0, len(data))
     return value
 
 
@@ -68,10 +68,10 @@ def _describe_class(kind: type) -> tuple[Types, xdr.Ref]:
     """Return the types of the class's module, and a reference to the class's struct or union."""
     if not isinstance(kind, type):
         raise TypeError(f"expected a class that rpcgen-py compile has written, not {kind!r:.40}")
-    module = sys.modules.get(kind.__module__)
+    module = import_module(kind.__module__) if hasattr(kind, "from_xdr") else None
     describe = getattr(module, "_types", None)
     definitions: tuple[xdr.Definition, ...] = ()
-    if describe and hasattr(kind, "from_xdr"):
+    if describe:
         _, definitions, _ = describe()  # an `xdr.Description`
     for definition in definitions:
         if not isinstance(definition, xdr.Struct | xdr.Union):
