@@ -133,31 +133,8 @@ class _StoppedError(Exception):
     """Preprocessing was aborted. The reason has already been reported."""
 
 
-def preprocess(
-    source: SourceFile,
-    view: str,
-    *,
-    sources: Sources,
-    include_dirs: Sequence[Path],
-    defines: Mapping[str, str],
-    report: Report,
-) -> Preprocessed:
-    """Preprocess one input as rpcgen does for one of its outputs, and report errors."""
-    run = _Run(source, sources, include_dirs, report)
-    run.define(f"{view} 1")
-    for name, value in defines.items():
-        run.define(f"{name} {value}")
-    try:
-        run.collect()
-    except _StoppedError:
-        pass
-    except (Exception, RecursionError) as error:  # noqa: BLE001 (pcpp can raise anything on invalid input)
-        run.report_here(f"the preprocessor failed here ({type(error).__name__})")
-    return run.result
-
-
-class _Run(pcpp.Preprocessor):
-    """One run of pcpp."""
+class PreprocessorRun(pcpp.Preprocessor):
+    """One run of pcpp on one input."""
 
     def __init__(
         self,
@@ -186,7 +163,19 @@ class _Run(pcpp.Preprocessor):
 
     # ------------------------------------------------------------------ running
 
-    def collect(self) -> None:
+    def preprocess(self, defines: Mapping[str, str]) -> Preprocessed:
+        """Preprocess the input with these macros, and report errors."""
+        for name, value in defines.items():
+            self.define(f"{name} {value}")
+        try:
+            self._collect()
+        except _StoppedError:
+            pass
+        except (Exception, RecursionError) as error:  # noqa: BLE001 (pcpp can raise anything on invalid input)
+            self.report_here(f"the preprocessor failed here ({type(error).__name__})")
+        return self.result
+
+    def _collect(self) -> None:
         """Preprocess the input and fill `result`."""
         path = str(self._input.path)
         self._register(path, self._input)
