@@ -8,12 +8,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.runtime.address import parse_address
-from rpcgen_py.runtime.errors import ConnectionLostError, NotSentError, ReplyTimeout, RpcError
+from rpcgen_py.runtime.client_core import ClientCore
+from rpcgen_py.runtime.errors import RpcError
+from rpcgen_py.runtime.record_marking import RecordError, RecordParser, max_record_for
 from rpcgen_py.runtime.rpcbind.locate import find
-from rpcgen_py.runtime.transport.client import connect
 from rpcgen_py.runtime.transport.client_options import ClientSockets
+from rpcgen_py.runtime.transport.connection import clamp_delay
 from rpcgen_py.runtime.transport.happy_eyeballs import connect_stream
-from rpcgen_py.runtime.transport.sockets import READABLE, await_events
 from rpcgen_py.vxi11._generated import vxi11
 
 if TYPE_CHECKING:
@@ -22,16 +23,24 @@ if TYPE_CHECKING:
 RPCError = RpcError
 """The name that programs for python-vxi11 catch."""
 
-MAX_READ_SIZE: Final = 1 << 27
-"""Maximum number of bytes in one reply."""
+MAX_READ_SIZE: Final = (1 << 27) - 1
+"""Maximum number of bytes in one reply. It is not 0 if an instrument keeps only 16 bits of it."""
+
+_MAX_FRAGMENTS: Final = 1 << 20
+
+_MAX_ATOMIC_SEND: Final = 4096
+"""Size in bytes up to which a socket accepts a call in one piece."""
 
 
 class CoreChannel:
-    """One connection to an instrument.
+    """One connection to an instrument. `is_busy` is true while a call waits for its reply.
 
-    It never reconnects: after a restart, the number of a link can belong to another device.
-    `is_busy` is true during a call.
+    Unlike the result of `connect`, it never reconnects: after a restart, the number of a link can
+    belong to another device. And it stays open after Ctrl-C, so that the program can still switch
+    an output off and destroy its link.
     """
+
+    limit = MAX_READ_SIZE
 
     def __init__(self, host: str, timeout: float) -> None:
         """Connect to a host, or to `tcp://HOST:PORT`. Raises `RpcError` and ValueError."""
@@ -42,33 +51,60 @@ class CoreChannel:
             raise ValueError(f"{host!r}: VXI-11 needs TCP; write HOST or tcp://HOST:PORT")
         self.pid = os.getpid()
         self.is_busy = False
+        self._timeout = timeout
         self._lock = threading.RLock()
+        self._core = ClientCore(limit=self.limit)
+        # Some instruments send tiny fragments, and some never mark the last one.
+        self._parser = RecordParser(max_record_for(self.limit), _MAX_FRAGMENTS)
+        self._parser.is_complete_record = self._core.is_complete_record
         self._socket = connect_stream(self.address, monotonic() + timeout, ClientSockets())
         self.local_host: str = self._socket.getsockname()[0]
-        # Some instruments never mark the last fragment of a reply.
-        self._connection = connect(
-            sock=self._socket, timeout=timeout, max_length=MAX_READ_SIZE, record_marking="lenient"
-        )
-        self.client = vxi11.DEVICE_CORE_1Client(self._connection)
 
-    def call(self, procedure: Procedure[..., Any], *args: object, timeout: float) -> Any:
-        """Return the result of a call. Raises TimeoutError, ConnectionError and `RpcError`."""
+    def call(self, procedure: Procedure[..., Any], args: bytes, timeout: float | None) -> Any:
+        """Return the result of a call. Raises ConnectionError and `RpcError`.
+
+        Raises TimeoutError after `timeout` seconds of silence, so a long reply may take longer.
+        """
         with self._lock:
-            deadline = monotonic() + timeout
-            self._connection.timeout = timeout
+            call = self._core.start_call(procedure, args)
             try:
+                self._socket.settimeout(clamp_delay(timeout or self._timeout))
+                self._send(call.message)
                 self.is_busy = True
-                future = self._connection.submit(procedure, *args)
-                # Wait here, because Ctrl-C inside `result` closes the connection, and the link
-                # could not be destroyed.
-                await_events(self._socket, READABLE, 0 if future.done() else timeout)
-                return future.result(max(deadline - monotonic(), 0.01))
-            except ReplyTimeout as error:
-                raise TimeoutError(str(error)) from error
-            except (ConnectionLostError, NotSentError) as error:
+                while not call.done:
+                    self._receive()
+            except TimeoutError as error:
+                raise TimeoutError(f"{self.address} did not reply in time") from error
+            except (OSError, RecordError) as error:
+                self.close()
                 raise ConnectionError(
                     f"{self.address}: the connection has ended, and with it the link and its "
                     "lock; the next call connects again"
                 ) from error
             finally:
                 self.is_busy = False
+                self._core.forget(call)
+        return call.get_result()
+
+    def send(self, procedure: Procedure[..., Any], args: bytes) -> None:
+        """Send a call while the channel is busy, and ignore its reply. Raises OSError."""
+        self._send(self._core.encode(procedure, args)[1])
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._socket.close()
+
+    def _send(self, message: bytes) -> None:
+        try:
+            self._socket.sendall(message)
+        except BaseException:
+            if len(message) > _MAX_ATOMIC_SEND:  # the next call would be taken for its rest
+                self.close()
+            raise
+
+    def _receive(self) -> None:
+        if not (data := self._socket.recv(1 << 16)):
+            raise ConnectionResetError
+        self._parser.feed(data)
+        while record := self._parser.next_record():
+            self._core.receive(*record)

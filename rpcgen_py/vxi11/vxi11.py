@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _CORE: Final = vxi11.DEVICE_CORE_1
 
-_VISA_RESOURCE: Final = re.compile(r"(?![0-9a-f]{0,4}:)\w[\w./-]*::", re.IGNORECASE)
+_VISA_RESOURCE: Final = re.compile(r"(?![0-9a-f]{0,4}:)\w[\w./-]*::|visa://", re.IGNORECASE)
 """The start of any VISA resource name, but not of an IPv6 address."""
 
 _VXI11_RESOURCE: Final = re.compile(
@@ -129,6 +129,8 @@ class Instrument:
     client: vxi11.DEVICE_CORE_1Client | None = None
     link: int | None = None
     locked = False
+    timeout: float = 10
+    lock_timeout: float = 10
     __channel: CoreChannel | None = None
     __srq_server: Server | None = None
 
@@ -146,8 +148,6 @@ class Instrument:
         self.name = name or "inst0"
         self.client_id = os.getpid() if client_id is None else client_id
         self.term_char = term_char
-        self.timeout: float = 10
-        self.lock_timeout: float = 10
         self.abort_port = 0
         self.max_recv_size = 0
         self.max_read_len = MAX_READ_SIZE
@@ -158,7 +158,7 @@ class Instrument:
             return
         if (channel := self.__channel) is None:
             channel = self.__channel = CoreChannel(self.host, self.timeout + _REPLY_MARGIN)
-            self.client = channel.client
+            self.client = vxi11.DEVICE_CORE_1Client(channel)
             _open_instruments[channel] = weakref.ref(self)
         request = vxi11.link_request(self.client_id, lock=False, lock_timeout=0, device=self.name)
         try:
@@ -380,7 +380,10 @@ class Instrument:
         if self.__has_link():
             channel, link = self.__open_link()
             with suppress(Vxi11Exception, RpcError, OSError):
-                self.__call(channel, "close", _CORE.DESTROY_LINK, link)
+                if channel.is_busy:  # another thread may wait for a long time
+                    channel.send(_CORE.DESTROY_LINK, _CORE.DESTROY_LINK.pack_args(link))
+                else:
+                    self.__call(channel, "close", _CORE.DESTROY_LINK, link)
         self.link, self.locked = None, False
         self.__stop_srq_server()
 
@@ -403,7 +406,7 @@ class Instrument:
         self.__stop_srq_server()
         if channel is not None:
             _open_instruments.pop(channel, None)
-            channel.client.close()
+            channel.close()
 
     def __terminator(self) -> bytes:
         term_char = self.term_char or b""
@@ -426,7 +429,7 @@ class Instrument:
         """Return the result of a call, or raise the error in it."""
         seconds = (self.timeout if timeout is None else timeout) + _REPLY_MARGIN
         try:
-            reply = channel.call(procedure, *args, timeout=seconds)
+            reply = channel.call(procedure, procedure.pack_args(*args), seconds)
         except ConnectionError:
             if channel is self.__channel:  # unless another thread has connected again
                 self.__disconnect()
@@ -434,6 +437,9 @@ class Instrument:
         error = getattr(reply, "error", reply)
         if error == vxi11.INVALID_LINK:
             self.__disconnect()
+        # A gateway's timeout covers a whole read, so a long one on a slow bus needs several.
+        if error == vxi11.IO_TIMEOUT and len(getattr(reply, "data", b"")) >= self.max_recv_size > 0:
+            return reply
         if error:
             raise Vxi11Exception(error, note)
         return reply

@@ -8,15 +8,20 @@ import pickle
 import socket
 import subprocess
 import sys
-from contextlib import contextmanager, nullcontext
+import threading
+import time
+from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
+from unittest import mock
 
 import pytest
 
 from rpcgen_py import Server, vxi11
+from rpcgen_py.runtime.client_core import ClientCore
 from rpcgen_py.runtime.generated import NO_REPLY
 from rpcgen_py.vxi11 import Instrument, Vxi11Exception
 from rpcgen_py.vxi11._generated import vxi11 as protocol
+from tests.kvstore.cluster import within
 from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport.harness import fake_server, raw_socket, receive_call
 from tests.rpcgen_py.runtime.wire.messages import fragment, record
@@ -36,6 +41,7 @@ class Gateway(protocol.DEVICE_CORE_1Server):
     port = 0
     max_write = 1500
     max_read = 1 << 32
+    max_in_time = 1 << 32
     is_locked = False
 
     def __init__(self) -> None:
@@ -45,6 +51,7 @@ class Gateway(protocol.DEVICE_CORE_1Server):
         self.output = b""
         self.read_sizes: list[int] = []
         self.aborted: list[str] = []
+        self.is_silent = threading.Event()
 
     def CREATE_LINK(self, arg: Any, _context: object) -> Any:
         self.link_count += 1
@@ -80,10 +87,14 @@ class Gateway(protocol.DEVICE_CORE_1Server):
 
     def DEVICE_READ(self, arg: Any, context: object) -> Any:
         if self.output == b"SILENT?":
+            self.is_silent.set()
             return NO_REPLY
         self.read_sizes.append(arg.size)
         if arg.size > self.max_read:
             return protocol.read_answer(protocol.PARAMETER_ERROR, 0, b"")
+        if min(arg.size, len(self.output)) > self.max_in_time:
+            data, self.output = self.output[: self.max_in_time], self.output[self.max_in_time :]
+            return protocol.read_answer(protocol.IO_TIMEOUT, 0, data)
         size, reason = arg.size, 0
         if arg.flags & protocol.USE_TERMINATOR:
             size, reason = self.output.index(arg.terminator) + 1, protocol.READ_TO_TERMINATOR
@@ -210,6 +221,29 @@ def run(program: str, gateway: Gateway) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=50, check=False).stderr
 
 
+@pytest.mark.parametrize("step", ["encode", "receive"])
+def test_link_survives_ctrl_c(gateway: Gateway, instrument: Instrument, step: str) -> None:
+    instrument.open()
+    interrupt = mock.patch.object(ClientCore, step, side_effect=KeyboardInterrupt)
+    with interrupt, pytest.raises(KeyboardInterrupt):
+        instrument.trigger()
+    instrument.write("OUTPUT OFF")
+    instrument.close()
+    assert (gateway.link_count, gateway.links) == (1, {})
+
+
+def test_close_does_not_wait_for_other_thread(gateway: Gateway, instrument: Instrument) -> None:
+    def wait_for_reply() -> None:
+        with suppress(ConnectionError):
+            instrument.ask("SILENT?")
+
+    instrument.timeout = 1e6  # the test would hang if `close` waited
+    threading.Thread(target=wait_for_reply, daemon=True).start()
+    assert gateway.is_silent.wait(60)
+    instrument.close()
+    assert within(60, lambda: not gateway.links)
+
+
 def test_collected_instrument_leaves_no_link(gateway: Gateway) -> None:
     assert Instrument(gateway.address).ask("A") == "A"
     cycle: list[object] = [instrument := Instrument(gateway.address)]
@@ -266,7 +300,7 @@ def test_empty_replies_time_out(instrument: Instrument) -> None:
     assert getattr(error.value, "err", 15) == 15
 
 
-@pytest.mark.parametrize("fragment_size", [4000, 1 << 30])
+@pytest.mark.parametrize("fragment_size", [128, 4000, 1 << 30])
 def test_long_waveform_is_one_read(gateway: Gateway, fragment_size: int) -> None:
     def forward(sock: socket.socket) -> None:
         with raw_socket(gateway.address) as server:
@@ -293,6 +327,37 @@ def test_refused_read_is_made_smaller(gateway: Gateway, instrument: Instrument) 
     gateway.max_read = 1
     with pytest.raises(Vxi11Exception, match="Parameter error"):
         instrument.read_raw()
+
+
+def test_read_continues_on_slow_bus(gateway: Gateway, instrument: Instrument) -> None:
+    gateway.max_in_time = gateway.max_write
+    gateway.output = waveform = bytes(range(256)) * 20
+    assert instrument.read_raw() == waveform
+    assert gateway.read_sizes[0] & 0xFFFF  # some instruments ignore the other bits
+    gateway.max_in_time, gateway.output = 10, waveform
+    with pytest.raises(Vxi11Exception, match="IO timeout"):
+        instrument.read_raw()
+
+
+@pytest.mark.slow
+def test_reply_may_arrive_for_longer_than_timeout(gateway: Gateway) -> None:
+    def forward_slowly(sock: socket.socket) -> None:
+        with raw_socket(gateway.address) as server:
+            while True:
+                server.sendall(record(receive_call(sock)))
+                reply = record(receive_call(server))
+                for start in range(0, len(reply), 100):
+                    sock.sendall(reply[start : start + 100])
+                    time.sleep(0.1)
+
+    gateway.output = waveform = bytes(7000)
+    with fake_server(forward_slowly) as address, Instrument(address) as instrument:
+        instrument.timeout = 5.5
+        assert instrument.read_raw() == waveform
+
+
+def test_mock_has_timeouts() -> None:
+    assert {"timeout", "lock_timeout"} <= set(dir(mock.Mock(spec=Instrument)))
 
 
 def test_messages_of_any_type(gateway: Gateway, instrument: Instrument) -> None:
@@ -357,6 +422,7 @@ def test_visa_resource_is_accepted(resource: str, host: str, name: str) -> None:
         "GPIB0::5::INSTR",
         "USB0::0x1AB1::0x04CE::SERIAL::INSTR",
         "ASRL/dev/ttyUSB0::INSTR",
+        "visa://server/ASRL1::INSTR",
         "TCPIP::INSTR",
         "10.0.0.1::INSTR",
     ],
