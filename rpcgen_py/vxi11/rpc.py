@@ -45,7 +45,9 @@ class CoreChannel:
     def __init__(self, host: str, timeout: float) -> None:
         """Connect to a host, or to `tcp://HOST:PORT`. Raises `RpcError` and ValueError."""
         if "://" not in host:
-            host = find(host, vxi11.DEVICE_CORE_1, timeout=timeout)
+            # Failed queries leave cycles that hold the frames of all callers, and so the instrument
+            # and its link. A generator's frame ends that chain.
+            (host,) = (find(name, vxi11.DEVICE_CORE_1, timeout=timeout) for name in [host])
         self.address = parse_address(host)
         if self.address.transport != "tcp":
             raise ValueError(f"{host!r}: VXI-11 needs TCP; write HOST or tcp://HOST:PORT")

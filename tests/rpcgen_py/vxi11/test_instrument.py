@@ -17,6 +17,7 @@ from unittest import mock
 import pytest
 
 from rpcgen_py import Server, vxi11
+from rpcgen_py.runtime._generated import rpcbind
 from rpcgen_py.runtime.client_core import ClientCore
 from rpcgen_py.runtime.generated import NO_REPLY
 from rpcgen_py.vxi11 import Instrument, Vxi11Exception
@@ -253,6 +254,23 @@ def test_collected_instrument_leaves_no_link(gateway: Gateway) -> None:
     del cycle, instrument
     gc.collect()
     assert (gateway.link_count, gateway.links) == (2, {})
+
+
+def test_link_ends_with_last_reference(gateway: Gateway) -> None:
+    class OldPortmapper(rpcbind.PMAP_VERSServer):
+        def PMAPPROC_GETPORT(self, _arg: object, _context: object) -> int:
+            return gateway.port
+
+    with Server() as server:
+        server.add(OldPortmapper())
+        port = server.listen("tcp://127.0.0.1:0").port
+        server.start()
+        gc.disable()
+        try:
+            assert Instrument(f"127.0.0.1:{port}").ask("A") == "A"
+            assert not gateway.links
+        finally:
+            gc.enable()
 
 
 def test_copy_has_its_own_link(gateway: Gateway, instrument: Instrument) -> None:
