@@ -33,7 +33,7 @@ _MAX_ATOMIC_SEND: Final = 4096
 
 
 class CoreChannel:
-    """One connection to an instrument. `is_busy` is true while a call waits for its reply.
+    """One connection to an instrument. `is_busy` is true during a call.
 
     Unlike the result of `connect`, it never reconnects: after a restart, the number of a link can
     belong to another device. And it stays open after Ctrl-C, so that the program can still switch
@@ -54,7 +54,7 @@ class CoreChannel:
         self.pid = os.getpid()
         self.is_busy = False
         self._timeout = timeout
-        self._lock = threading.RLock()
+        self._lock, self._send_lock = threading.RLock(), threading.RLock()
         self._core = ClientCore(limit=self.limit)
         # Some instruments send tiny fragments, and some never mark the last one.
         self._parser = RecordParser(max_record_for(self.limit), _MAX_FRAGMENTS)
@@ -70,9 +70,9 @@ class CoreChannel:
         with self._lock:
             call = self._core.start_call(procedure, args)
             try:
+                self.is_busy = True
                 self._socket.settimeout(clamp_delay(timeout or self._timeout))
                 self._send(call.message)
-                self.is_busy = True
                 while not call.done:
                     self._receive()
             except TimeoutError as error:
@@ -98,7 +98,8 @@ class CoreChannel:
 
     def _send(self, message: bytes) -> None:
         try:
-            self._socket.sendall(message)
+            with self._send_lock:
+                self._socket.sendall(message)
         except BaseException:
             if len(message) > _MAX_ATOMIC_SEND:  # the next call would be taken for its rest
                 self.close()
