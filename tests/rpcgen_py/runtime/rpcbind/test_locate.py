@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal, get_args
+from unittest.mock import Mock
 
 import pytest
 
@@ -180,19 +181,12 @@ class FixedReplyRpcbind(RPCBVERS4Server):
         return rp__list(rpcb(300, 1, self.netid, self.address, ""), over_ipv6)
 
 
-def test_starting_rpcbind_is_queried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Query an rpcbind that is still starting, as in a container whose port is already open."""
-    rpcbind_address = f"unix://{tmp_path}/rpcbind"
-    with ExitStack() as stack:
-
-        def start(_: float) -> None:
-            stack.enter_context(
-                hosting(FixedReplyRpcbind("tcp", "127.0.0.1.1.2"), at=rpcbind_address)
-            )
-
-        monkeypatch.setattr(locate, "sleep", start)  # `find` sleeps before its second query
-        with pytest.raises(ProgramNotRegisteredError):
-            find(rpcbind_address, Version("OTHER", 301, 1, procedures=()))
+def test_missing_rpcbind_is_queried_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    query_all = Mock(side_effect=ConnectError("no rpcbind replies"))
+    monkeypatch.setattr(locate, "_find", query_all)
+    with pytest.raises(ConnectError):
+        find(f"unix://{tmp_path}/rpcbind", Version("OTHER", 301, 1, procedures=()))
+    assert query_all.call_count == 1
 
 
 @pytest.mark.parametrize(
