@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from kvstore._generated import raft
@@ -30,7 +29,6 @@ if TYPE_CHECKING:
     from kvstore.peers.connection import PeerCredentials
     from kvstore.peers.handshake import HandshakeRules
 
-log = logging.getLogger(__name__)
 _RETRY_INTERVAL: Final = 0.1
 """Seconds between two hellos to one address."""
 
