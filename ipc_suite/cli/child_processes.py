@@ -10,7 +10,7 @@ import os
 import signal
 import socket
 from array import array
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from ctypes import Structure, c_double, c_uint64
 from dataclasses import dataclass
 from multiprocessing import connection, get_context
@@ -234,28 +234,15 @@ def ring(name: str, size: int) -> OneWayConnection:
 def pipe(size: int) -> OneWayConnection:
     """Return a pipe for messages of `size` bytes, which have to fit into PIPE_BUF."""
     reader, writer = os.pipe()
-
-    @contextmanager
-    def sender() -> Iterator[Callable[[bytes], object]]:
-        yield lambda message: os.write(writer, message)
-
-    @contextmanager
-    def receiver() -> Iterator[Callable[[], bytes]]:
-        yield lambda: os.read(reader, size)
-
-    return OneWayConnection(sender, receiver)
+    return from_functions(lambda message: os.write(writer, message), lambda: os.read(reader, size))
 
 
 def unix_socket(size: int) -> OneWayConnection:
     """Return a Unix stream socket for messages of `size` bytes."""
-    sending_socket, receiving_socket = socket.socketpair()
+    sender, receiver = socket.socketpair()
+    return from_functions(sender.sendall, lambda: receiver.recv(size, socket.MSG_WAITALL))
 
-    @contextmanager
-    def sender() -> Iterator[Callable[[bytes], object]]:
-        yield sending_socket.sendall
 
-    @contextmanager
-    def receiver() -> Iterator[Callable[[], bytes]]:
-        yield lambda: receiving_socket.recv(size, socket.MSG_WAITALL)
-
-    return OneWayConnection(sender, receiver)
+def from_functions(put: Callable[[bytes], object], get: Callable[[], bytes]) -> OneWayConnection:
+    """Return a connection whose ends are open already."""
+    return OneWayConnection(lambda: nullcontext(put), lambda: nullcontext(get))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import select
-from contextlib import contextmanager
 from ctypes import c_char, c_uint64
 from multiprocessing import get_context
 from multiprocessing.sharedctypes import RawArray
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ipc_suite.cli.child_processes import (
     OneWayConnection,
+    from_functions,
     measure_round_trips,
     measure_stream,
     pipe,
@@ -29,7 +29,7 @@ from rpcgen_py.tables import table
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from rpcgen_py.argument_parser import OneLineErrorParser
 
@@ -275,12 +275,4 @@ class _SemaphoreQueue:
 
 
 def _connection(queue: _MutexQueue | _SemaphoreQueue) -> OneWayConnection:
-    @contextmanager
-    def sender() -> Iterator[Callable[[bytes], object]]:
-        yield queue.put
-
-    @contextmanager
-    def receiver() -> Iterator[Callable[[], bytes]]:
-        yield queue.get
-
-    return OneWayConnection(sender, receiver)
+    return from_functions(queue.put, queue.get)
