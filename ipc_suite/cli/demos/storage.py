@@ -84,29 +84,12 @@ def run_records(options: argparse.Namespace) -> int:
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with RecordFile(path) as file:
-            return _run_on_records(file, options)
+            if options.action == "lock-test":
+                return check_mutual_exclusion(file.path, options.key)
+            return _run_action(file, options)
     except (IpcError, OSError) as error:
         problem = str(error) if isinstance(error, IpcError) else f"{path}: {error.strerror}"
         return print_error("records", problem, exit_code=2)
-
-
-def _run_on_records(file: RecordFile, options: argparse.Namespace) -> int:
-    match options.action:
-        case "set":
-            file[options.key] = options.value
-            return 0
-        case "get":
-            value = file.get(options.key)
-            if value is not None:
-                print(os.fsdecode(value))
-            return int(value is None)
-        case "delete":
-            return int(file.pop(options.key, None) is None)
-        case "list":
-            write_items(file.items(), options.output)
-            return 0
-    # The only other action is "lock-test".
-    return check_mutual_exclusion(file.path, options.key)
 
 
 def check_mutual_exclusion(path: Path, key: bytes) -> int:
@@ -192,16 +175,16 @@ def run_mmapdb(options: argparse.Namespace) -> int:
         return print_error("mmapdb", f"{path}: {problem}", exit_code=2)
     try:
         with MappedDatabase(path, size=getattr(options, "size", 0)) as database:
-            return _run_on_database(database, options)
+            return _run_action(database, options)
     except IpcError as error:
         return print_error("mmapdb", str(error), exit_code=2)
     except OSError as error:
         return print_error("mmapdb", f"{path}: {error.strerror}", exit_code=2)
 
 
-def _run_on_database(database: MappedDatabase, options: argparse.Namespace) -> int:
+def _run_action(database: RecordFile | MappedDatabase, options: argparse.Namespace) -> int:
     match options.action:
-        case "insert":
+        case "set" | "insert":
             database[options.key] = options.value
         case "get":
             value = database.get(options.key)
