@@ -347,8 +347,4 @@ def run_supervise(options: argparse.Namespace) -> int:
     policy = RestartPolicy(
         delay=options.delay, max_restarts=options.max_restarts, always=options.always
     )
-    return asyncio.run(_supervise(options.command, policy, options.grace))
-
-
-async def _supervise(command: list[str], policy: RestartPolicy, grace: float) -> int:
-    return await Supervisor(command, policy, grace).run()
+    return asyncio.run(Supervisor(options.command, policy, options.grace).run())

@@ -224,24 +224,16 @@ def run_submit(options: argparse.Namespace) -> int:
             if options.wait:
                 return int(channel.receive())
     except ObjectNotFoundError:
-        return print_error(
-            "submit", "no dispatcher; start one: ipc_suite dispatcher", exit_code=_EXIT_UNREACHABLE
-        )
+        problem = "no dispatcher; start one: ipc_suite dispatcher"
     except IpcTimeout:
-        return print_error(
-            "submit",
-            "the queue is full; try later, or increase --timeout",
-            exit_code=_EXIT_UNREACHABLE,
-        )
+        problem = "the queue is full; try later, or increase --timeout"
     except ClosedError:
-        return print_error(
-            "submit",
-            "the dispatcher has stopped; the job may not have run",
-            exit_code=_EXIT_UNREACHABLE,
-        )
+        problem = "the dispatcher has stopped; the job may not have run"
     except (IpcError, ValueError) as error:
         return print_error("submit", error, exit_code=1)
-    return 0
+    else:
+        return 0
+    return print_error("submit", problem, exit_code=_EXIT_UNREACHABLE)
 
 
 def _parse_priority(text: str) -> int:
