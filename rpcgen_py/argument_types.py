@@ -55,6 +55,17 @@ def count_up_to(limit: int) -> Callable[[str], int]:
     return parse
 
 
+def digits_in(numbers: range, expected: str) -> Callable[[str], int]:
+    """Return a function that accepts one of `numbers` without a unit. `expected` describes them."""
+
+    def parse(text: str) -> int:
+        if not (text.isascii() and text.isdecimal() and len(text) <= 20 and int(text) in numbers):
+            raise ArgumentTypeError(f"{text!r} is not {expected}")
+        return int(text)
+
+    return parse
+
+
 def size(text: str) -> int:
     """Return a number of bytes above 0: `500`, `64KiB` or `1MB`."""
     return _parse_integer(text, _SIZES, "a number of bytes above 0; write 500, 64KiB or 1MB")

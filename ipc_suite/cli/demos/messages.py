@@ -27,7 +27,7 @@ from ipc_suite.errors import (
 )
 from ipc_suite.named_object import DIRECTORY, object_path
 from rpcgen_py.argument_parser import add_option, add_output_format
-from rpcgen_py.argument_types import seconds
+from rpcgen_py.argument_types import digits_in, seconds
 
 if TYPE_CHECKING:
     import argparse
@@ -203,7 +203,8 @@ def configure_submit(parser: OneLineErrorParser) -> None:
         3: "no dispatcher, or its queue stayed full",
     }
     add_option(parser, "--cmd=COMMAND", "the shell command", required=True)
-    add_option(parser, "--priority=N", "0 to 31 (default: 0)", _parse_priority, 0)
+    priority = digits_in(range(32), "a priority; use 0 (lowest) to 31 (highest)")
+    add_option(parser, "--priority=N", "0 to 31 (default: 0)", priority, 0)
     add_option(
         parser, "--timeout=TIME", "maximum time to wait while the queue is full", seconds, "10s"
     )
@@ -234,11 +235,3 @@ def run_submit(options: argparse.Namespace) -> int:
     else:
         return 0
     return print_error("submit", problem, exit_code=_EXIT_UNREACHABLE)
-
-
-def _parse_priority(text: str) -> int:
-    if not (text.isascii() and text.isdecimal() and int(text) <= 31):
-        from argparse import ArgumentTypeError
-
-        raise ArgumentTypeError(f"{text!r} is not a priority; use 0 (lowest) to 31 (highest)")
-    return int(text)
