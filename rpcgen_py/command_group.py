@@ -35,26 +35,18 @@ class Subcommand(NamedTuple):
     heading: str = ""
 
 
-class CommandGroup:
+class CommandGroup(NamedTuple):
     """A command with its subcommands and the text of its help.
 
     `advice` gets the words after the command if the first one is not a subcommand, and returns what
     to do instead. If it returns None, the error lists all subcommands.
     """
 
-    def __init__(
-        self,
-        name: str,
-        description: str,
-        commands: Mapping[str, Subcommand],
-        examples: Sequence[str],
-        advice: Callable[[Sequence[str]], str | None] = lambda _: None,
-    ) -> None:
-        self.name = name
-        self.description = description
-        self.commands = commands
-        self.examples = examples
-        self._advice = advice
+    name: str
+    description: str
+    commands: Mapping[str, Subcommand]
+    examples: Sequence[str]
+    advice: Callable[[Sequence[str]], str | None] = lambda _: None
 
     def run(self, arguments: Sequence[str] | None = None) -> int:
         """Run one subcommand and return its exit code. `arguments` default to `sys.argv`."""
@@ -101,7 +93,7 @@ class CommandGroup:
 
             if name == COMPLETE:
                 self.parser(words).parse_args([COMPLETE, *words])  # prints completions, and exits
-            advice = self._advice([name, *words])
+            advice = self.advice([name, *words])
             guess = "" if advice else did_you_mean(name, self.commands)
             advice = advice or f"use {', '.join(self.commands)}"
             kind = "option" if name.startswith("-") else "command"

@@ -9,6 +9,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 from weakref import ref
 
+from msgspec import Struct
+
 from rpcgen_py.runtime.client_core import ClientCore
 from rpcgen_py.runtime.errors import (
     ConnectError,
@@ -59,23 +61,14 @@ _MAX_READS: Final = 64
 """Maximum number of datagrams to read before other sockets get their turn."""
 
 
-class _DatagramCall:
+class _DatagramCall(Struct, eq=False):
     """A call in flight, and its retransmission schedule."""
 
-    __slots__ = ("deadline", "future", "pending", "retransmission", "timer")
-
-    def __init__(
-        self,
-        pending: PendingCall[Any],
-        future: asyncio.Future[None],
-        deadline: float,
-        retransmission: Retransmission,
-    ) -> None:
-        self.pending = pending
-        self.future = future
-        self.deadline = deadline
-        self.retransmission = retransmission
-        self.timer: asyncio.TimerHandle | None = None
+    pending: PendingCall[Any]
+    future: asyncio.Future[None]
+    deadline: float
+    retransmission: Retransmission
+    timer: asyncio.TimerHandle | None = None
 
     def wake(self, _call: PendingCall[Any]) -> None:
         """Wake the task that waits for the call."""

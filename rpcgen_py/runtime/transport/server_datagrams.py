@@ -21,6 +21,8 @@ from struct import Struct
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from rpcgen_py.runtime.context import Peer
 from rpcgen_py.runtime.duplicate_request_cache import RUN, DuplicateRequestCache, Key, call_key
 from rpcgen_py.runtime.errors import RemoteSystemError
@@ -186,16 +188,13 @@ class ThreadedDatagrams:
             self._calls.finish(job, reply)
 
 
-class DatagramCall:
+class DatagramCall(msgspec.Struct, eq=False):
     """A call in progress. `deferred` is true if its handler has returned a future."""
 
-    __slots__ = ("call", "deferred", "key", "source")
-
-    def __init__(self, key: Key, call: Call, source: Source) -> None:
-        self.key = key
-        self.call = call
-        self.source = source
-        self.deferred = False
+    key: Key
+    call: Call
+    source: Source
+    deferred: bool = False
 
 
 class DatagramCalls:
@@ -337,7 +336,7 @@ class Endpoint:
             log.info("%s: %s", source.peer, error)
 
 
-class Source:
+class Source(msgspec.Struct, eq=False):
     """The source of datagrams, with the ancillary data for replies.
 
     All datagrams from one sender share this object while it is cached. Each datagram has its own
@@ -345,14 +344,11 @@ class Source:
     because all calls of a client have the same headers.
     """
 
-    __slots__ = ("address", "ancillary", "decoded_headers", "header_length", "peer")
-
-    def __init__(self, address: Any, peer: Peer, ancillary: AncillaryData = ()) -> None:
-        self.address = address
-        self.peer = peer
-        self.ancillary = ancillary
-        self.decoded_headers: dict[bytes, DecodedHeader] = {}
-        self.header_length = 0
+    address: Any
+    peer: Peer
+    ancillary: AncillaryData = ()
+    decoded_headers: dict[bytes, DecodedHeader] = {}
+    header_length: int = 0
 
 
 def _reject_large_reply(call: Call, size: int, max_size: int) -> bytes | None:
