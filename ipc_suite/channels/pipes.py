@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import os
 import select
-from collections import deque
 from select import PIPE_BUF
 from stat import S_ISFIFO
 from struct import Struct
@@ -56,8 +55,7 @@ class _FifoReceiver(MailboxReceiver):
         self._open(shared, mode)
         self._poll = select.poll()
         self._poll.register(self._read_end, select.POLLIN)
-        self._messages: deque[bytes] = deque()
-        self._inbox = Inbox(self._messages)
+        self._messages: Inbox[bytes] = Inbox()
         self._rest = b""
         self._unfinished: dict[bytes, bytearray] = {}  # by source, least recently updated first
         self._unfinished_bytes = 0
@@ -76,15 +74,15 @@ class _FifoReceiver(MailboxReceiver):
             seconds = next(timeouts)
             if self._poll.poll(None if seconds is None else seconds * 1000):
                 self._parse(self._rest + os.read(self._read_end, _READ_SIZE))
-        return self._inbox.take()
+        return self._messages.take()
 
     def fileno(self) -> int:
         """Return the inbox's descriptor."""
-        return self._inbox.fileno(self._read_end)
+        return self._messages.fileno(self._read_end)
 
     def close(self) -> None:
         """Close the FIFO."""
-        self._inbox.close()
+        self._messages.close()
         if self._read_end >= 0:
             os.close(self._read_end)
             self._read_end = -1
