@@ -175,18 +175,14 @@ def _list_snapshots(vfs: Vfs, directory: Path) -> list[tuple[tuple[int, int], st
     return sorted((point, name) for name in names if (point := index_and_term(name)) is not None)
 
 
-class SnapshotFile:
+class SnapshotFile(NamedTuple):
     """A complete snapshot on disk. `size` is the file's size in bytes."""
 
-    def __init__(
-        self, vfs: Vfs, path: Path, cluster_id: int, point: raft.snapshot_metadata, size: int
-    ) -> None:
-        """Describe a file without opening it."""
-        self.path = path
-        self.point = point
-        self.size = size
-        self._vfs = vfs
-        self._cluster_id = cluster_id
+    vfs: Vfs
+    path: Path
+    cluster_id: int
+    point: raft.snapshot_metadata
+    size: int
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the content in pieces. Each piece is checked first.
@@ -194,12 +190,12 @@ class SnapshotFile:
         The content is complete only if the iterator ends without an error. Raises
         `CorruptionError`, `OSError`.
         """
-        with closing(self._vfs.open(self.path)) as file:
-            yield from read_blocks(file, self.path, read_header(file, self.path, self._cluster_id))
+        with closing(self.vfs.open(self.path)) as file:
+            yield from read_blocks(file, self.path, read_header(file, self.path, self.cluster_id))
 
     def open(self) -> CheckedFile:
         """Open the file for sending. It stays readable after a newer snapshot replaces it."""
-        return CheckedFile(self._vfs.open(self.path), self.path, self._cluster_id)
+        return CheckedFile(self.vfs.open(self.path), self.path, self.cluster_id)
 
 
 class CheckedFile:
