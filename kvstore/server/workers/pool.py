@@ -134,7 +134,7 @@ class WorkerPool:
             log.warning("not all workers have begun to serve within %g s", START_TIMEOUT)
         self._service.on_policy = self.configure
         self._server.on_accept(self._accept)
-        self._service.report.include_workers(self)
+        self._service.report.workers = self
 
     def configure(self) -> None:
         """Send the current policy and the name of the hot key segment to all workers."""
