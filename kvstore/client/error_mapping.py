@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore import errors
 from kvstore._generated import kv
-from kvstore.config import DEFAULT_PORT
 from rpcgen_py.runtime.errors import (
     AuthError,
     AuthStat,
@@ -119,7 +118,7 @@ def port_advice(address: str) -> str:
     host = re.sub(r"^\w+://|(:\d+)?(/.*)?$", "", address)
     return (
         "a node has two ports, and its HTTP port is only for etcd's clients and browsers; name its "
-        f"RPC port (kvd --port), by default {host}:{DEFAULT_PORT}"
+        f"RPC port (kvd --port), by default {host}:9001"
     )
 
 
