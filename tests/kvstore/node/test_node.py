@@ -126,7 +126,8 @@ async def test_full_disk_rejects_changes(tmp_path: Path) -> None:
         vfs.write_error = errno.ENOSPC
         # Other nodes may already have this entry, so the node keeps trying to write it.
         pending_change = change(node, b"caught")
-        await asyncio.sleep(0.05)
+        writer = node._require_running().writer  # noqa: SLF001 (the alarm comes much later)
+        await wait_until(lambda: writer.disk_full_reason)
         assert not pending_change.done()
         assert await error_codes(change(node, b"refused")) == (kv.KV_NO_SPACE, kv.KV_EXECUTED_NO)
         assert node.get(b"", b"before", revision=0) is not None
