@@ -309,7 +309,8 @@ class EtcdEngine:
     ) -> CommandResult:
         match change:
             case commands.command_change_COMMAND_PUT(put=put):
-                put_reply = await self.call(methods.PUT, put_request := keys.put(put), deadline)
+                self._unused_leases.admit_put(put_request := keys.put(put))
+                put_reply = await self.call(methods.PUT, put_request, deadline)
                 self._unused_leases.record_put(put_request)
                 return command_results.PutDone(put_reply.header.revision, keys.previous(put_reply))
             case commands.command_change_COMMAND_DELETE(deletion=deletion):
@@ -341,6 +342,8 @@ class EtcdEngine:
         returns_items = any(is_range) or any(
             op.request_put.prev_kv or op.request_delete_range.prev_kv for op in operations
         )
+        for op in operations:
+            self._unused_leases.admit_put(op.request_put)
         call = self._call_limited if returns_items else self.call
         reply = await call(methods.READ_TXN if all(is_range) else methods.TXN, request, deadline)
         for op in request.success if reply.succeeded else request.failure:

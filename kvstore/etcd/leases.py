@@ -73,7 +73,7 @@ class EtcdLeases:
         # The lease could end before the health check finds a frozen member.
         reply = await self._client.call_urgently(methods.KEEP_ALIVE, request, deadline)
         if not reply.TTL:
-            raise _unknown_lease(lease)
+            raise unknown_lease(lease)
         return LeaseKept(reply.TTL * 1000)
 
     async def ttl(
@@ -87,7 +87,7 @@ class EtcdLeases:
         else:
             raise foreign_lease_error(arg.lease)
         if reply.TTL < 0:
-            raise _unknown_lease(arg.lease)
+            raise unknown_lease(arg.lease)
         call.age_ms = 0
         root = KeySpace(self._prefix, call.header.name_space).root
         keys = sorted(key[len(root) :] for key in reply.keys if key.startswith(root))
@@ -161,5 +161,6 @@ class EtcdLeases:
         return reply
 
 
-def _unknown_lease(lease: int) -> RequestError:
+def unknown_lease(lease: int) -> RequestError:
+    """Return the error for a lease that does not exist."""
     return RequestError(kv.KV_LEASE_UNKNOWN, f"lease {lease} does not exist; it may have expired")

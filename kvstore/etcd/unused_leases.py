@@ -15,6 +15,7 @@ from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.etcd.client import LEASE_REVOKE, READ_TXN, TIME_TO_LIVE
 from kvstore.etcd.joined_gets import MAX_JOINED
+from kvstore.etcd.leases import unknown_lease
 from kvstore.mvcc.command_results import RequestError
 
 if TYPE_CHECKING:
@@ -36,12 +37,19 @@ class UnusedLeases:
         self._new: deque[int] = deque(maxlen=MAX_NEW)
         self._keys: dict[int, bytes] = {}
         """One key in etcd for each lease. While that key has the lease, the lease is in use."""
+        self._ending: set[int] = set()
 
     def record_grant(self, lease: int) -> None:
         """Remember a new lease, if the id that the client has chosen is of this kind."""
         if lease >= kv.KV_LEASE_OF_KEYS:
-            self._keys.pop(lease, None)
+            self._forget(lease)
             self._new.appendleft(lease)
+
+    def admit_put(self, put: pb.PutRequest) -> None:
+        """Keep the lease of a put from being revoked. Raises `RequestError` if it is too late."""
+        if put.lease in self._ending:
+            raise unknown_lease(put.lease)
+        self._forget(put.lease)
 
     def record_put(self, put: pb.PutRequest) -> None:
         """Remember a successful put. Its lease now ends with its last key."""
@@ -71,9 +79,16 @@ class UnusedLeases:
         """Revoke a lease, unless it has another key."""
         request = pb.LeaseTimeToLiveRequest(ID=lease, keys=True)
         reply = await self._client.call(TIME_TO_LIVE, request, deadline)
+        if lease not in self._keys:  # it has been granted or used again
+            return
         if reply.keys:
             self._keys[lease] = reply.keys[0]
             return
-        if reply.TTL >= 0 and lease in self._keys:  # it has not ended, or been granted again
+        if reply.TTL >= 0:
+            self._ending.add(lease)
             await self._client.call(LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease), deadline)
+        self._forget(lease)
+
+    def _forget(self, lease: int) -> None:
         self._keys.pop(lease, None)
+        self._ending.discard(lease)
