@@ -26,6 +26,7 @@ from rpcgen_py.runtime.transport.client_options import (
     Retransmission,
     expecting_reply,
     keep_trying_async,
+    probe_timeout,
 )
 from rpcgen_py.runtime.transport.connection import (
     AsyncConnection,
@@ -34,7 +35,6 @@ from rpcgen_py.runtime.transport.connection import (
     pack_arguments,
 )
 from rpcgen_py.runtime.transport.datagram_client import (
-    PROBE_TIMEOUT,
     RECEIVE_SIZE,
     DatagramClient,
     with_tcp_hint,
@@ -306,7 +306,7 @@ async def send_probe_async(settings: ClientSettings, deadline: float) -> None:
     addrinfos = await resolve_async(settings.address, settings.timeout)
     async with AsyncDatagramConnection(settings, addrinfos) as connection:
         with expecting_reply(settings.address):
-            await connection.call(settings.probe, b"", min(deadline - monotonic(), PROBE_TIMEOUT))
+            await connection.call(settings.probe, b"", probe_timeout(deadline))
 
 
 def _on_readable(reference: ref[AsyncDatagramConnection], sock: DatagramSocket) -> None:

@@ -33,6 +33,7 @@ from rpcgen_py.runtime.transport.client_options import (
     Keepalive,
     expecting_reply,
     keep_trying_async,
+    probe_timeout,
 )
 from rpcgen_py.runtime.transport.connection import (
     AsyncConnection,
@@ -371,7 +372,8 @@ class AsyncStreamConnection(AsyncConnection):
         if settings.wait_for_ready and not settings.sockets.has_user_socket:
             async with AsyncStreamConnection(settings.for_probe(address, deadline)) as connection:
                 with expecting_reply(address):
-                    await connection.call(settings.probe, b"")
+                    await connection.wait_until_ready(deadline)
+                    await connection.call(settings.probe, b"", probe_timeout(deadline))
         return await connect_stream(address, deadline, settings.sockets)
 
     async def _connect(self) -> None:

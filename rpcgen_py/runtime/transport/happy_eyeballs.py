@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from rpcgen_py.runtime.errors import ConnectError
 from rpcgen_py.runtime.transport.client_options import closing_on_error
+from rpcgen_py.runtime.transport.connection import clamp_delay
 from rpcgen_py.runtime.transport.sockets import (
     reason_of,
     reject_self_connection,
@@ -124,7 +125,7 @@ def connect_first(
                         selector.register(_start_connecting(*untried.pop(0), sockets), EVENT_WRITE)
                         next_attempt_at = now + ATTEMPT_DELAY
                     wake_at = min(next_attempt_at, deadline) if untried else deadline
-                    for key, _ in selector.select(wake_at - now):
+                    for key, _ in selector.select(clamp_delay(wake_at - now)):
                         selector.unregister(key.fileobj)
                         return _finish_connecting(cast("socket.socket", key.fileobj))
                 except OSError as error:
