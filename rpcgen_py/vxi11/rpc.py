@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.runtime.address import parse_address
 from rpcgen_py.runtime.client_core import ClientCore
-from rpcgen_py.runtime.errors import RpcError
+from rpcgen_py.runtime.errors import ConnectError, RpcError
 from rpcgen_py.runtime.record_marking import RecordError, RecordParser, max_record_for
 from rpcgen_py.runtime.rpcbind.locate import find
 from rpcgen_py.runtime.transport.client_options import ClientSockets
@@ -32,6 +32,18 @@ _MAX_ATOMIC_SEND: Final = 4096
 """Size in bytes up to which a socket accepts a call in one piece."""
 
 
+def _find_instrument(host: str, timeout: float) -> str:
+    try:
+        return find(host, vxi11.DEVICE_CORE_1, timeout=timeout)
+    except ConnectError as error:
+        problem, advice, _ = str(error).partition("; start one")
+        if not advice:
+            raise
+        raise ConnectError(
+            f"{problem}; check the instrument's address, or give its port as tcp://HOST:PORT"
+        ) from None
+
+
 class CoreChannel:
     """One connection to an instrument. `is_busy` is true during a call.
 
@@ -47,7 +59,7 @@ class CoreChannel:
         if "://" not in host:
             # Failed queries leave cycles that hold the frames of all callers, and so the instrument
             # and its link. A generator's frame ends that chain.
-            (host,) = (find(name, vxi11.DEVICE_CORE_1, timeout=timeout) for name in [host])
+            (host,) = (_find_instrument(name, timeout) for name in [host])
         self.address = parse_address(host)
         if self.address.transport != "tcp":
             raise ValueError(f"{host!r}: VXI-11 needs TCP; write HOST or tcp://HOST:PORT")

@@ -19,6 +19,7 @@ import pytest
 from rpcgen_py import Server, vxi11
 from rpcgen_py.runtime._generated import rpcbind
 from rpcgen_py.runtime.client_core import ClientCore
+from rpcgen_py.runtime.errors import ConnectError
 from rpcgen_py.runtime.generated import NO_REPLY
 from rpcgen_py.vxi11 import Instrument, Vxi11Exception
 from rpcgen_py.vxi11._generated import vxi11 as protocol
@@ -231,6 +232,12 @@ def test_link_survives_ctrl_c(gateway: Gateway, instrument: Instrument, step: st
     instrument.write("OUTPUT OFF")
     instrument.close()
     assert (gateway.link_count, gateway.links) == (1, {})
+
+
+def test_port_without_scheme_gets_advice(gateway: Gateway) -> None:
+    host = f"127.0.0.1:{gateway.port}"
+    with pytest.raises(ConnectError, match=r"; check the instrument's address.*tcp://HOST:PORT$"):
+        Instrument(host).open()
 
 
 def test_close_does_not_wait_for_other_thread(gateway: Gateway, instrument: Instrument) -> None:
