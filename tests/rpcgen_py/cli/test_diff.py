@@ -201,3 +201,28 @@ def test_unreadable_revision_is_reported(
     assert run("diff --against git:HEAD api.x").err.startswith(
         "HEAD:api.x:1:1: common.x was not found"
     )
+
+
+@pytest.mark.usefixtures("repository")
+@pytest.mark.parametrize("other", ["count", "record"])
+def test_moved_file_is_not_mistaken_for_another(run: Run, other: str) -> None:
+    write({"r.x": "struct record { int a; };", "other.x": f"struct {other} {{ int a; }};"})
+    commit()
+    Path("r.x").unlink()
+    write({"r2.x": "struct record { hyper a; };"})
+    code, out, _ = run("diff --against git:HEAD *.x")
+    assert (code, out.partition(": ")[2]) == (1, "record.a: int became hyper\n")
+
+
+@pytest.mark.usefixtures("repository")
+def test_merged_file_is_compared(run: Run) -> None:
+    program = "program Q { version W { int F(int) = 1; } = 1; } = 9;"
+    write({"b.x": program})
+    commit()
+    Path("b.x").unlink()
+    assert run("diff --against git:HEAD api.x").code == 0  # b.x is not its concern
+    write({"api.x": OLD + program})
+    assert run("diff --against git:HEAD api.x").code == 0
+    write({"api.x": OLD + program.replace("int F", "hyper F")})
+    code, out, _ = run("diff --against git:HEAD api.x")
+    assert (code, out.partition(": ")[2]) == (1, "Q.W.F.result: int became hyper\n")
