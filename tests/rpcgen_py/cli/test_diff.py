@@ -226,3 +226,14 @@ def test_merged_file_is_compared(run: Run) -> None:
     write({"api.x": OLD + program.replace("int F", "hyper F")})
     code, out, _ = run("diff --against git:HEAD api.x")
     assert (code, out.partition(": ")[2]) == (1, "Q.W.F.result: int became hyper\n")
+
+
+@pytest.mark.usefixtures("repository")
+@pytest.mark.parametrize("include", ['"n.inc"', "<n.inc>", '"sub/outer.def"'])
+def test_header_with_any_suffix_comes_from_revision(run: Run, include: str) -> None:
+    write({"n.x": f"%#include {include}\ntypedef opaque id<N>;", "n.inc": "#define N 4\n"})
+    write({"sub/outer.def": "#include <n.inc>\n"})
+    commit()
+    write({"n.inc": "#define N 5\n"})
+    expected = "n.x:2:16: id: opaque<4> became opaque<5>\n"
+    assert run("diff --against git:HEAD n.x")[:2] == (1, expected)
