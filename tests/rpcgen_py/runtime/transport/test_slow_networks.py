@@ -215,8 +215,9 @@ def test_slow_reply_is_sent_completely(serving: Serving, monkeypatch: pytest.Mon
     check_count = 0
 
     def receive() -> None:
+        await_events(client, READABLE, 0.01)
         with suppress(BlockingIOError):
-            received_sizes.append(len(client.recv(64 * KIB, socket.MSG_DONTWAIT)))
+            received_sizes.append(len(client.recv(64 * KIB)))
 
     def receive_and_check(sock: Any) -> int:
         """Read just enough to count as progress, then return `unacknowledged_bytes(sock)`."""
@@ -230,8 +231,11 @@ def test_slow_reply_is_sent_completely(serving: Serving, monkeypatch: pytest.Mon
     with serving(send_timeout=0.5) as (_, _, address), raw_socket(address) as client:
         for module in (asyncio_server_stream, sockets):
             monkeypatch.setattr(module, "unacknowledged_bytes", receive_and_check)
+        client.setblocking(False)  # two threads read, and neither may wait for the other's data
         client.sendall(request(BIG, b"%d" % size))
         wait_until(lambda: check_count > 5)
+        deadline = monotonic() + STEP_TIMEOUT
         while sum(received_sizes) < size:
             receive()
             assert received_sizes[-1:] != [0], "the server has closed the connection"
+            assert monotonic() < deadline
