@@ -257,11 +257,12 @@ def test_writes_are_rejected_when_memory_is_full(tmp_path: Path) -> None:
                 # The alarm may clear again if the node frees some memory.
                 with pytest.raises(NoSpaceError, match="memory is full, nothing was changed"):
                     fill()
-                return ("no space", cluster.leader()) in alarms(cluster.nodes[1])
+                if ("no space", cluster.leader()) not in alarms(cluster.nodes[1]):
+                    return False
+                health = kvctl("health", server=cluster.nodes[1].server)
+                return (health.returncode, b"no space" in health.stdout) == (1, True)
 
             assert within(60, is_full)
-            health = kvctl("health", server=cluster.nodes[1].server)
-            assert (health.returncode, b"no space" in health.stdout) == (1, True)
             assert cluster.nodes[1].ctl("get", "k") == b"v\n"
             # The data must still fit in memory after a restart.
             for node in nodes:
