@@ -295,9 +295,9 @@ def test_full_disk_stops_trace(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_closed_output_stops_trace(tmp_path: Path) -> None:
     reader, writer = os.pipe()
+    os.close(reader)  # at once, so that no child process inherits it
     with start_trace_to_socket(tmp_path, stdout=writer) as (server, trace):
         os.close(writer)
-        os.close(reader)
         exchange_calls(trace.port, server, 1)
         assert trace.process.wait(READY_WITHIN) == 128 + signal.SIGPIPE
 
