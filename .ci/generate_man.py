@@ -20,7 +20,7 @@ import kvstore.server.options
 import rpcgen_py.cli.main
 import sunrpc_calc.client
 import sunrpc_calc.server
-from rpcgen_py.argument_parser import OneLineErrorParser
+from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
 
 SEE_ALSO = {
     "kvctl": "kvd",

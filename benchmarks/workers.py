@@ -30,7 +30,7 @@ from benchmarks.store.load_run import LoadRun, record, run_load
 from benchmarks.store.our_cluster import Cluster, cpu_time
 from benchmarks.store.run import KEY, PROCEDURES, VALUE, build, ceiling_row
 from kvstore._generated import kv
-from kvstore.dev.cluster import free_ports
+from kvstore.local_cluster.cluster import free_ports
 from kvstore.service.in_process_calls import HEADER
 
 CLIENTS = (16, 100)

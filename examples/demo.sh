@@ -24,7 +24,7 @@ for name in $(env | grep -Eo '^KVCTL_[A-Z0-9_]+'); do
 done
 
 # Ports 9001 to 9003, or others if these are taken.
-ports=$(python -c 'from kvstore.dev.cluster import free_ports; print(*free_ports(3, 9001))')
+ports=$(python -c 'from kvstore.local_cluster.cluster import free_ports; print(*free_ports(3, 9001))')
 
 start() {
     peers=

@@ -74,8 +74,8 @@ def main() -> None:
         from rpcgen_py.requirements import exit_unsupported_system
 
         exit_unsupported_system("kvstore.testing", "Linux", feature="a node")
-    from kvstore.dev import cluster
-    from kvstore.dev.directory import ClusterDirectory, ClusterError
+    from kvstore.local_cluster import cluster
+    from kvstore.local_cluster.directory import ClusterDirectory, ClusterError
 
     with TemporaryDirectory(prefix="kvstore-") as path:
         directory = ClusterDirectory(Path(path) / "cluster")

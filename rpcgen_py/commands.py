@@ -12,12 +12,12 @@ The package `calc` is a complete example.
 
 from __future__ import annotations
 
-from rpcgen_py.argument_parser import OneLineErrorParser
-from rpcgen_py.argument_types import seconds
-from rpcgen_py.auth_arguments import add_credentials, credentials
+from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+from rpcgen_py.cmdline.argument_types import seconds
+from rpcgen_py.cmdline.auth_arguments import add_credentials, credentials
+from rpcgen_py.cmdline.tls_arguments import add_client_tls, add_server_tls, client_tls, server_tls
 from rpcgen_py.runtime.auth.dh import KEY_FILE
 from rpcgen_py.runtime.auth.kerberos import PROTECTIONS
-from rpcgen_py.tls_arguments import add_client_tls, add_server_tls, client_tls, server_tls
 
 __all__ = [
     "KEY_FILE",

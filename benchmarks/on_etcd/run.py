@@ -22,7 +22,7 @@ from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd
 from benchmarks.store.load_run import LoadRun, run_load
 from benchmarks.store.run import build
-from kvstore.dev.cluster import free_ports
+from kvstore.local_cluster.cluster import free_ports
 
 ROUNDS: Final = 3
 SECONDS: Final = 1

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
-from kvstore.dev.cluster import free_ports
+from kvstore.local_cluster.cluster import free_ports
 
 ELECTION_TIMEOUT = 20.0
 JOIN_TIMEOUT = 100.0

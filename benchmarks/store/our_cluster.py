@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 
 from kvstore._generated import kv
 from kvstore.client.admin import Admin
-from kvstore.dev import cluster
-from kvstore.dev.directory import ClusterDirectory, LocalNode
-from kvstore.peers.cluster_key import read_key
+from kvstore.engine.cluster.peers.cluster_key import read_key
+from kvstore.local_cluster import cluster
+from kvstore.local_cluster.directory import ClusterDirectory, LocalNode
 from kvstore.service.status import STATUS_PAGE
 from rpcgen_py import TlsOptions
 

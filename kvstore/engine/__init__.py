@@ -1,4 +1,5 @@
-"""The interface between the service and the store: a Raft member, or an etcd cluster.
+"""The two engines that keep the data: `cluster`, with our own Raft, and `etcd`.
 
-`engine.Engine` is the protocol. `results` and `errors` define what its methods return and raise.
+The service knows them as `interface.Engine`. `results` and `errors` define what its methods return
+and raise.
 """

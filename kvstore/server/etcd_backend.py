@@ -6,12 +6,12 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import kv
-from kvstore.etcd.client import EtcdClient
-from kvstore.etcd.engine import EtcdEngine
-from kvstore.etcd.operations import EtcdOperations
+from kvstore.engine.cluster.peers.discovery import StartupError
+from kvstore.engine.etcd.client import EtcdClient
+from kvstore.engine.etcd.engine import EtcdEngine
+from kvstore.engine.etcd.operations import EtcdOperations
 from kvstore.mvcc.command_results import RequestError, TxnDone
 from kvstore.mvcc.log_commands import replace_policy
-from kvstore.peers.discovery import StartupError
 from kvstore.server.listeners import load_certificates
 from kvstore.server.process import POLICY_IGNORED, load_cluster_key
 from kvstore.service.policy import read_policy
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from contextlib import AsyncExitStack
     from pathlib import Path
 
-    from kvstore.engine.engine import Engine
-    from kvstore.etcd import EtcdOptions
+    from kvstore.engine.etcd import EtcdOptions
+    from kvstore.engine.interface import Engine
     from kvstore.server.logs import StatusOutput
     from kvstore.server.options import KvdOptions
     from kvstore.server.process import Frontend

@@ -20,17 +20,17 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import kv
-from kvstore.engine.engine import future_callback
+from kvstore.engine.cluster.replica.range_index import RangeIndex
+from kvstore.engine.interface import future_callback
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import bounds
-from kvstore.replica.range_index import RangeIndex
 from kvstore.service.in_process_calls import HEADER
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from kvstore.engine.engine import Engine
+    from kvstore.engine.interface import Engine
     from kvstore.mvcc.keyspace import Bounds
 
 log = rate_limited_logger(__name__)

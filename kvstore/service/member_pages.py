@@ -18,7 +18,7 @@ from kvstore.service.status import STATUS_PAGE
 from rpcgen_py.runtime.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
-    from kvstore.engine.engine import Engine
+    from kvstore.engine.interface import Engine
     from kvstore.service.forwarding import LeaderForwarder
 
 _MEMBER_TIMEOUT: Final = 0.5

@@ -24,7 +24,7 @@ from rpcgen_py.messages.decoder import (
 from rpcgen_py.requirements import exit_unsupported_system
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.record_marking import RecordError, RecordParser
-from rpcgen_py.runtime.transport.asyncio_sockets import connect_stream
+from rpcgen_py.runtime.transport.aio.sockets import connect_stream
 from rpcgen_py.runtime.transport.client_options import ClientSockets
 from rpcgen_py.runtime.transport.listeners import Listener, bind
 from rpcgen_py.runtime.transport.sockets import peer_of, resolve, set_up_stream

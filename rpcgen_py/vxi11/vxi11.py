@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from rpcgen_py.runtime.program import Procedure
-    from rpcgen_py.runtime.transport.threaded_server import Server
+    from rpcgen_py.runtime.transport.blocking.server import Server
 
 _CORE: Final = vxi11.DEVICE_CORE_1
 
@@ -322,7 +322,7 @@ class Instrument:
 
         For this, the instrument connects to this host over IPv4. Requests end with the link.
         """
-        from rpcgen_py.runtime.transport.threaded_server import Server
+        from rpcgen_py.runtime.transport.blocking.server import Server
 
         channel, link = self.__open_link()
         handle = os.urandom(16)

@@ -14,7 +14,7 @@ import yaml
 
 from kvstore.server.options import parse
 from tests.kvstore.cluster import ENVIRONMENT, kvctl, started, within
-from tests.kvstore.etcd.cluster import program
+from tests.kvstore.engine.etcd.cluster import program
 from tests.network_namespaces import command
 from tests.ports import free_ports
 

@@ -20,7 +20,7 @@ from tests.containers.containers import (
     running,
 )
 from tests.kvstore.cluster import kvctl, within
-from tests.kvstore.etcd.cluster import program
+from tests.kvstore.engine.etcd.cluster import program
 
 pytestmark = pytest.mark.slow
 

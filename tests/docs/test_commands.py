@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
-from rpcgen_py.argument_parser import COMPLETE, OneLineErrorParser
+from rpcgen_py.cmdline.argument_parser import COMPLETE, OneLineErrorParser
 from tests.kvstore.cluster import ENVIRONMENT, Kvd
 from tests.source_tree import copy_source
 

@@ -31,7 +31,7 @@ from tests.docs.pages import (
     typed_commands,
 )
 from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT, Kvd, python, started, within
-from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd, program
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd, program
 from tests.network_namespaces import PrivateHost
 from tests.ports import free_ports
 

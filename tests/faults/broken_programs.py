@@ -19,13 +19,13 @@ from tests.simulation import node_mutants
 from tests.simulation.mutants import replaces
 
 
-@replaces("kvstore.replica.reads.ReadLease.__init__")
+@replaces("kvstore.engine.cluster.replica.reads.ReadLease.__init__")
 def extend_read_lease(start: Any, self: Any, election_ticks: int, *rest: Any) -> None:
     """Extend the leader's read lease far beyond the election timeout of the other nodes."""
     start(self, 30 * election_ticks, *rest)
 
 
-@replaces("kvstore.replica.reads.ReadLease.__init__")
+@replaces("kvstore.engine.cluster.replica.reads.ReadLease.__init__")
 def keep_read_lease(start: Any, *rest: Any) -> None:
     """Keep the read lease when leadership ends or is transferred."""
     *options, publish = rest

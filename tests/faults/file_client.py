@@ -6,7 +6,7 @@ import time
 from typing import Any, cast
 
 from kvstore._generated import nfs3
-from kvstore.nfs.handles import Handles
+from kvstore.api.nfs.handles import Handles
 from rpcgen_py import AuthSys, expect
 from rpcgen_py.errors import RpcError
 from rpcgen_py.runtime.transport.client import connect

@@ -18,7 +18,7 @@ from kvstore._generated import kv
 from kvstore.cli.exit_codes import ExitCode
 from tests.interop.c_programs import CBuilder, Endpoint, call
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
-from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.network_namespaces import PrivateHost, command, first_line, stop
 
 pytestmark = pytest.mark.slow

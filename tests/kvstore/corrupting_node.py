@@ -8,10 +8,10 @@ import msgspec
 
 from kvstore._generated import command as commands
 from kvstore._generated import raft
+from kvstore.engine.cluster.node.node import Node
+from kvstore.engine.cluster.replica.options import SoftwareRelease
 from kvstore.mvcc.command_results import CommandResult
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.node.node import Node
-from kvstore.replica.options import SoftwareRelease
 from kvstore.server import raft_backend
 from tests.kvstore.kvd_with_settings import main
 

@@ -16,14 +16,14 @@ import msgspec
 
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
-from kvstore.engine.engine import Caller
+from kvstore.engine.cluster.node.node import Node
+from kvstore.engine.cluster.replica.options import THIS_RELEASE, SoftwareRelease
 from kvstore.engine.errors import NodeError
+from kvstore.engine.interface import Caller
 from kvstore.engine.results import Commit
 from kvstore.mvcc import log_commands
 from kvstore.mvcc.command_results import CommandResult
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.node.node import Node
-from kvstore.replica.options import THIS_RELEASE, SoftwareRelease
 from kvstore.server import raft_backend
 from kvstore.server.main import main
 from tests.kvstore.changes import as_command, put

@@ -14,9 +14,9 @@ from typing import Any
 from unittest.mock import patch
 
 from kvstore._generated import kv
+from kvstore.engine.cluster.replica.compaction import Compactor
+from kvstore.engine.cluster.replica.maintenance import STALL_NS
 from kvstore.mvcc.keyspace import bounds, covers
-from kvstore.replica.compaction import Compactor
-from kvstore.replica.maintenance import STALL_NS
 from tests.kvstore import changes as make
 from tests.simulation.nodes import NodeMember
 from tests.simulation.scenario import CrowdScenario

@@ -22,16 +22,16 @@ from ipc_suite.cli.output import print_error, write_json
 from ipc_suite.mutex import Condition
 from ipc_suite.named_object import clean
 from ipc_suite.ring import MAX_SIZE, MIN_SIZE
-from rpcgen_py.argument_parser import add_option, add_output_format
-from rpcgen_py.argument_types import count, size
-from rpcgen_py.progress import progress
-from rpcgen_py.tables import table
+from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
+from rpcgen_py.cmdline.argument_types import count, size
+from rpcgen_py.cmdline.progress import progress
+from rpcgen_py.cmdline.tables import table
 
 if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable
 
-    from rpcgen_py.argument_parser import OneLineErrorParser
+    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
 
 
 _MAX_COMPARISON_SECONDS: Final = 5.0

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.json import Decoder
 
 from kvstore._generated import kv
+from kvstore.engine.cluster.peers.connection import PEER_RECORD_MAX
 from kvstore.limits import Limit, record_reached
-from kvstore.peers.connection import PEER_RECORD_MAX
 from kvstore.server.listeners import accepted_flavors
 from kvstore.server.rpc_server import create_server
 from kvstore.server.workers.channel import (
@@ -37,10 +37,10 @@ from kvstore.service.status import WorkerTotals
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
-    from kvstore.engine.engine import Engine
+    from kvstore.engine.interface import Engine
     from kvstore.server.options import KvdOptions
     from kvstore.service.kv_service import KvService
-    from rpcgen_py.runtime.transport.asyncio_server import AsyncServer
+    from rpcgen_py.runtime.transport.aio.server import AsyncServer
 
 log = logging.getLogger(__name__)
 

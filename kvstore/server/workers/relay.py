@@ -19,7 +19,7 @@ from rpcgen_py.runtime.precomputed_headers import MARK_SIZE
 from rpcgen_py.runtime.program import null_procedure
 from rpcgen_py.runtime.record_marking import LAST, RecordError, RecordParser
 from rpcgen_py.runtime.server_core import Call
-from rpcgen_py.runtime.transport.asyncio_handlers import DeferredReply
+from rpcgen_py.runtime.transport.aio.handlers import DeferredReply
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,9 +12,9 @@ pytest.importorskip("grpc")
 from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.access.mutants import MUTANTS
 from tests.kvstore.access.runner import AccessError, AccessRun
+from tests.kvstore.api.etcd.nodes import ApiNode
 from tests.kvstore.cluster import Cluster, Kvd
-from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd
-from tests.kvstore.etcd_api.nodes import ApiNode
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.ports import free_ports
 
 SEED = 2

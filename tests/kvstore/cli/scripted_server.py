@@ -14,7 +14,7 @@ from unittest.mock import patch
 from kvstore._generated import kv
 from kvstore.cli.main import main
 from rpcgen_py.runtime import program
-from rpcgen_py.runtime.transport.threaded_server import Server
+from rpcgen_py.runtime.transport.blocking.server import Server
 from tests.network_namespaces import run_in_process
 
 HEADER = kv.kv_reply_header(

@@ -18,7 +18,7 @@ from kvstore._generated import kv
 from tests.kvstore.client import fake_cluster
 from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.cluster import Cluster, Server
-from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.kvstore.service.calls import arguments
 
 

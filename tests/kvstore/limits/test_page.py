@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from kvstore._generated import kv
+from kvstore.api.http import http2, messages, quotas, requests
 from kvstore.config import MAX_WATCHES, NodeConfig
-from kvstore.http_server import http2, messages, quotas, requests
+from kvstore.engine.cluster.replica.options import ReplicaOptions
 from kvstore.limits import Limit
 from kvstore.mvcc import command_results
-from kvstore.replica.options import ReplicaOptions
 from kvstore.server import event_loop, http_listener, rpc_server
 from kvstore.service import forwarding
 from kvstore.service.watch_quota import CALLER_SHARE

@@ -8,9 +8,9 @@ import pytest
 
 from kvstore._generated import kv
 from tests.kvstore import changes
+from tests.kvstore.engine.cluster.replica.group import SECOND, Group, put
 from tests.kvstore.limits.crowd import LARGE_PUT, Connect, LimitedNode
 from tests.kvstore.limits.page import documented
-from tests.kvstore.replica.group import SECOND, Group, put
 from tests.kvstore.service.calls import ZERO_HEADER
 
 OK = {kv.KV_OK}

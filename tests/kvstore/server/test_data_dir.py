@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from kvstore.config import JOINING_MARKER, NodeConfig
+from kvstore.engine.cluster.node.recovery import InitialCluster, log_directory, recover
+from kvstore.engine.cluster.peers.connection import STEP_TIMEOUT
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.node.recovery import InitialCluster, log_directory, recover
-from kvstore.peers.connection import STEP_TIMEOUT
 from kvstore.server.data_dir import Directory, open_directory
 from kvstore.storage.directory import write_last_led_term
 from kvstore.storage.errors import CorruptionError

@@ -25,7 +25,7 @@ from tests.kvstore.service.calls import PROCEDURES, arguments, header
 from tests.ports import free_ports
 
 SLOW_PATH = """
-from kvstore.node.node import Node
+from kvstore.engine.cluster.node.node import Node
 from kvstore.entry_points import kvd
 Node.shared_reads = None
 kvd()

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvstore._generated import kv
-from kvstore.etcd.leases import MAX_LISTED
+from kvstore.engine.etcd.leases import MAX_LISTED
 from kvstore.lock_keys import lock_key
 from kvstore.mvcc.command_results import ErrorResult, LeaseGranted
 from kvstore.mvcc.state_machine import StateMachine
@@ -20,11 +20,11 @@ from kvstore.service.lease_rights import LeaseRights
 from kvstore.service.policy import Operation, parse_policy
 from rpcgen_py import AuthSys
 from rpcgen_py.runtime.transport.client import connect
+from tests.kvstore.api.nfs.mounted import StatusError, credentials, mount
 from tests.kvstore.changes import as_command, grant, put, put_op, revoke, txn_op
 from tests.kvstore.cluster import Cluster, Kvd
-from tests.kvstore.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.kvstore.mvcc.state_machines import apply, next_entry
-from tests.kvstore.nfs.mounted import StatusError, credentials, mount
 from tests.kvstore.service.calls import PROCEDURES, Calls, arguments, header
 from tests.kvstore.service.fake_node import FakeNode, forwarded_results
 

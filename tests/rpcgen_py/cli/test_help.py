@@ -14,7 +14,7 @@ from ipc_suite.cli.main import PROGRAM as IPC_SUITE
 from kvstore.server import options as kvd
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY
 from rpcgen_py.cli.main import main
-from rpcgen_py.command_group import CommandGroup
+from rpcgen_py.cmdline.command_group import CommandGroup
 from sunrpc_calc import server as calc_server
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from rpcgen_py.runtime.auth.flavor import AuthSys
 from rpcgen_py.runtime.context import Peer
 from rpcgen_py.runtime.precomputed_headers import MARK_SIZE
 from rpcgen_py.runtime.server_core import Call, ServerConnection, ServerCore
-from rpcgen_py.runtime.transport.asyncio_handlers import DeferredReply
+from rpcgen_py.runtime.transport.aio.handlers import DeferredReply
 from tests.kvstore.client.shared_keys import SharedKeys
 from tests.kvstore.hotcache.in_memory_cache import FAR, hide
 from tests.kvstore.service.calls import PROCEDURES, arguments, header

@@ -27,7 +27,7 @@ from kvstore.server.workers.channel import (
 from kvstore.server.workers.pool import WorkerPool
 from kvstore.service.kv_service import KvService
 from rpcgen_py.runtime.context import Peer
-from rpcgen_py.runtime.transport.asyncio_server import AsyncServer
+from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from tests.kvstore.cluster import eventually
 from tests.kvstore.service.fake_node import FakeNode
 

@@ -15,8 +15,8 @@ from rpcgen_py.runtime.address import Address, parse_address
 from rpcgen_py.runtime.program import Version
 from rpcgen_py.runtime.rpcbind import locate
 from rpcgen_py.runtime.rpcbind.client import Rpcbind
+from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.connection import Connection
-from rpcgen_py.runtime.transport.threaded_server import Server
 from tests.network_namespaces import PrivateHost
 from tests.rpcgen_py.runtime.rpcbind_hosts import Host, Netid, network_of
 

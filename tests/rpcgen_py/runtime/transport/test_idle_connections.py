@@ -13,9 +13,9 @@ import pytest
 from msgspec.structs import replace
 
 from rpcgen_py.runtime.transport import limits, listeners
-from rpcgen_py.runtime.transport.asyncio_server_stream import ServerStream
+from rpcgen_py.runtime.transport.aio.server_stream import ServerStream
+from rpcgen_py.runtime.transport.blocking.server_stream import ThreadedServerStream
 from rpcgen_py.runtime.transport.limits import HandshakeQueue
-from rpcgen_py.runtime.transport.threaded_stream import ThreadedServerStream
 from tests.rpcgen_py.runtime.transport.harness import (
     Serving,
     raw_socket,

@@ -17,13 +17,12 @@ import pytest
 
 from rpcgen_py.runtime.errors import ReplyTimeout
 from rpcgen_py.runtime.record_marking import RecordParser
-from rpcgen_py.runtime.transport import (
-    asyncio_client_protocol,
-    asyncio_server_stream,
-    sockets,
-    sync_stream,
-)
-from rpcgen_py.runtime.transport.asyncio_server_stream import ServerStream
+from rpcgen_py.runtime.transport import sockets
+from rpcgen_py.runtime.transport.aio import client_protocol
+from rpcgen_py.runtime.transport.aio import server_stream as asyncio_server_stream
+from rpcgen_py.runtime.transport.aio.server_stream import ServerStream
+from rpcgen_py.runtime.transport.blocking import client_stream
+from rpcgen_py.runtime.transport.blocking.server_stream import ThreadedServerStream
 from rpcgen_py.runtime.transport.client_options import Keepalive
 from rpcgen_py.runtime.transport.sockets import (
     MIN_PROGRESS,
@@ -31,7 +30,6 @@ from rpcgen_py.runtime.transport.sockets import (
     await_events,
     unacknowledged_bytes,
 )
-from rpcgen_py.runtime.transport.threaded_stream import ThreadedServerStream
 from tests.rpcgen_py.runtime.transport.harness import (
     SECURE_HOST,
     STEP_TIMEOUT,
@@ -120,7 +118,7 @@ def test_large_call_arrives_despite_short_timeout(
     with serving(f"tcp://{host}:0") as (_, service, address):
         network = SlowNetwork(address)
         with connect(network.address, **{option: 0.2}) as client:
-            for module in (asyncio_client_protocol, sync_stream):
+            for module in (client_protocol, client_stream):
                 monkeypatch.setattr(module, "unacknowledged_bytes", network.transfer_part)
             assert invoke(client, ECHO, bytes(900 * KIB), STEP_TIMEOUT) == bytes(900 * KIB)
             monkeypatch.undo()

@@ -1,0 +1,33 @@
+"""The responses of a call that returns a stream, in gRPC's format or as JSON."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from kvstore.api.http.requests import HttpRequest
+
+
+class ResponseStream(ABC):
+    """A stream of serialized messages. The client may read it as slowly as it likes."""
+
+    def __init__(self, request: HttpRequest) -> None:
+        self._request = request
+
+    @property
+    def has_room(self) -> bool:
+        """False if the client is behind. Send nothing then."""
+        return self._request.has_room
+
+    async def drain(self) -> None:
+        """Wait until `has_room` is true."""
+        await self._request.drain()
+
+    @abstractmethod
+    def send(self, packed: bytes) -> None:
+        """Queue a small message, unless the stream has ended. Any callback may do this."""
+
+    async def write(self, packed: bytes) -> None:
+        """Queue a message of any size."""
+        self.send(packed)

@@ -1,0 +1,286 @@
+"""A client's connection, which parses, handles and writes only in its turns.
+
+    socket ──► input ──► framing.parse ──► jobs of requests ──► framing.output ──► socket
+                         └──────────────── one turn, one write ─────────────┘
+
+All connections of a server share one round of turns in each iteration of the event loop.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Final, cast
+
+from kvstore.api.http.messages import OUTPUT_STEP
+from kvstore.api.http.quotas import ConnectionShare
+from kvstore.api.http.requests import OpenRequests
+from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.transport.aio.sockets import Receiver, receive_buffer, transport_peer
+from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE
+from rpcgen_py.runtime.transport.sockets import MIN_PROGRESS, unacknowledged_bytes
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from kvstore.api.http.quotas import ServerQuotas
+    from kvstore.api.http.requests import Framing, Handler, HttpRequest
+    from rpcgen_py.runtime.context import Peer
+
+log = rate_limited_logger(__name__)
+
+_RECEIVE_SIZE: Final = 32 << 10
+"""Bytes to receive at once. A connection stops reading while it has as many to parse."""
+
+
+class HttpConnection(Receiver):
+    """One connection, which is in `connections` while it is open.
+
+    `choose_framing` gets its first bytes, and returns None if it needs more. With TLS, `peer` and
+    `initial_data` come from the handshake.
+    """
+
+    _transport: asyncio.Transport
+    _requests: OpenRequests
+
+    def __init__(
+        self,
+        handler: Handler,
+        quotas: ServerQuotas,
+        connections: set[HttpConnection],
+        choose_framing: Callable[[bytearray, OpenRequests], Framing | None],
+        peer: Peer | None = None,
+        initial_data: bytes = b"",
+    ) -> None:
+        self.received = receive_buffer(quotas.turns.loop, _RECEIVE_SIZE)
+        self._handler = handler
+        self._quotas = quotas
+        self._connections = connections
+        self._choose_framing = choose_framing
+        self._peer = peer
+        self._input = bytearray(initial_data)
+        self._framing: Framing | None = None
+        self._is_queued = False
+        self._is_reading_paused = False
+        self._has_input_ended = False
+        self._has_output_ended = False
+        self._is_stopping = False
+        self._idle_since = monotonic()
+        self._transferred_size = 0
+        """The bytes that were received, or passed to the transport."""
+        self._slow_requests: list[HttpRequest] = []
+        """The requests that waited for the client at the last check of its progress."""
+        self._checked_at, self._checked_size = -inf, 0
+
+    # ------------------------------------------------------------------ the protocol
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        peer = self._peer or transport_peer(transport, "tcp")
+        if peer is None:
+            self._transport.abort()
+            return
+        _, local_port, *_ = transport.get_extra_info("sockname")
+        share = ConnectionShare(self._quotas, peer, self.drop)
+        self._requests = OpenRequests(self._handler, peer, local_port, share, self.wake)
+        self._connections.add(self)
+        if self._input:
+            self.wake()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self.received
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._has_output_ended:
+            return
+        self._input += self.received[:nbytes]
+        self._transferred_size += nbytes
+        if len(self._input) >= _RECEIVE_SIZE and not self._is_reading_paused:
+            self._is_reading_paused = True
+            self._transport.pause_reading()
+        self.wake()
+
+    def eof_received(self) -> bool:
+        """Keep the connection open for the responses, because the client may still read."""
+        self._has_input_ended = True
+        self.wake()
+        return not self._has_output_ended
+
+    def pause_writing(self) -> None:
+        self._requests.is_writing_paused = True
+
+    def resume_writing(self) -> None:
+        self._requests.is_writing_paused = False
+        self.wake()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self in self._connections:
+            self._connections.remove(self)
+            self._requests.share.close()
+            self._end_output()
+
+    # ------------------------------------------------------------------ turns
+
+    def wake(self) -> None:
+        """Ask for a turn."""
+        if not self._is_queued:
+            self._is_queued = True
+            if self._requests.share.is_stranger:
+                self._quotas.wait_among_strangers(self._take_turn)
+            else:
+                self._quotas.turns.wait_for_turn(self._take_turn)
+
+    def _take_turn(self) -> None:
+        deadline = monotonic() + TIME_SLICE
+        requests, transport = self._requests, self._transport
+        try:
+            has_more = self._work(deadline)
+            self._is_queued = False
+            has_more |= self._write(deadline)
+        except Exception:
+            log.exception("serving %s failed", requests.peer)
+            self._is_queued, has_more = False, True
+            self.drop()
+        if has_more or (requests.jobs and self._may_run_jobs()):
+            self.wake()
+        if transport.is_closing():
+            return
+        if self._is_reading_paused and len(self._input) < _RECEIVE_SIZE:
+            self._is_reading_paused = False
+            if not self._has_input_ended:
+                transport.resume_reading()
+        unsent_size = transport.get_write_buffer_size() if self._requests.is_writing_paused else 0
+        requests.share.update_sizes(
+            len(self._input) + requests.request_size,
+            unsent_size + requests.unsent_size,
+            is_congested=requests.is_congested,
+        )
+
+    def _may_run_jobs(self) -> bool:
+        return self._has_output_ended or not self._requests.is_congested
+
+    def _work(self, deadline: float) -> bool:
+        """Parse the input and run the jobs. Return True if the time was up first."""
+        jobs = self._requests.jobs
+        self._parse()  # even if jobs are left, so that resets and pings get through
+        while monotonic() < deadline:
+            if jobs and self._may_run_jobs():
+                jobs.popleft().step()
+            elif not self._parse():
+                return False
+        return True
+
+    def _parse(self) -> bool:
+        if self._requests.is_writing_paused or self._has_output_ended:
+            return False
+        if self._framing is None:
+            self._framing = self._choose_framing(self._input, self._requests)
+            if self._framing is not None:
+                self._requests.framing = self._framing
+        if self._framing is not None and self._framing.parse(self._input):
+            return True
+        if self._has_input_ended:
+            self._handle_eof()
+        return False
+
+    def _write(self, deadline: float) -> bool:
+        """Send the output. Return True if the time was up first."""
+        framing, transport = self._framing, self._transport
+        if framing is None or self._has_output_ended or transport.is_closing():
+            return False
+        has_more = True
+        while has_more and not self._requests.is_writing_paused:
+            data = framing.output()
+            has_more = len(data) >= OUTPUT_STEP
+            if data:
+                self._transferred_size += len(data)
+                transport.write(data)
+            if has_more and (monotonic() >= deadline or transport.is_closing()):
+                break
+        if self._requests.backlog:
+            self._requests.update_backlog()
+        if framing.is_finished and not has_more:
+            self._linger()
+        return has_more and not self._requests.is_writing_paused
+
+    # ------------------------------------------------------------------ the end
+
+    def _handle_eof(self) -> None:
+        if self._framing is None:
+            self._close()
+        else:
+            self._framing.end_input()
+
+    def _linger(self) -> None:
+        """Stop sending, and discard the input until the client closes (RFC 9112 §9.6).
+
+        Closing the connection while the client is still sending would reset it, and the last
+        response could be lost.
+        """
+        if self._has_input_ended or self._is_stopping:
+            self._close()
+        else:
+            self._end_output()
+            with suppress(OSError):  # the client has already left
+                self._transport.write_eof()
+
+    def _close(self) -> None:
+        self._end_output()
+        self._transport.close()
+
+    def _end_output(self) -> None:
+        if self._framing is not None and not self._has_output_ended:
+            self._framing.close()
+        self._has_output_ended = True
+        self._input.clear()
+        self.wake()  # for the jobs that have had to wait
+
+    def drop(self) -> None:
+        """Close the connection at once."""
+        self._end_output()
+        self._transport.abort()
+
+    def stop(self, refused_paths: frozenset[str] = frozenset()) -> None:
+        """Close the connection once its open requests have been answered."""
+        self._is_stopping = True
+        if self._framing is None or self._has_output_ended:
+            self._close()
+        else:
+            self._framing.stop(refused_paths)
+            self.wake()
+
+    def tick(self, now: float) -> None:
+        """Close the connection if it is idle, and its requests if their transfer has stalled."""
+        requests, limits = self._requests, self._quotas.limits
+        if requests.by_id or requests.was_used:
+            requests.was_used, self._idle_since = False, now
+        elif now - self._idle_since >= limits.idle_timeout:
+            if self._is_stopping:  # it has not read its last response either
+                self.drop()
+                return
+            self._idle_since = now
+            self.stop()
+        if requests.by_id and now - self._checked_at >= limits.send_timeout:
+            self._checked_at = now
+            self._check_progress()
+
+    def _check_progress(self) -> None:
+        """Abort the requests that have waited since the last check, if the client is too slow."""
+        requests, transport = self._requests, self._transport
+        waiting = [request for request in requests.by_id.values() if request.is_transferring]
+        if waiting:
+            size = self._transferred_size - transport.get_write_buffer_size()
+            size -= unacknowledged_bytes(transport.get_extra_info("socket"))
+            stalled = [r for r in self._slow_requests if r.is_transferring and not r.is_closed]
+            if stalled and size - self._checked_size < MIN_PROGRESS:
+                log.info("%s sends or reads too slowly", requests.peer)
+                if self._requests.is_writing_paused:
+                    self.drop()
+                    return
+                for request in stalled:
+                    requests.framing.abort(request)
+                self.wake()
+            self._checked_size = size
+        self._slow_requests = waiting

@@ -1,0 +1,272 @@
+"""The time, memory and calls that all connections of an HTTP server share.
+
+The rules are those of the RPC server, so `AsyncServer` explains the limits. There is one more: a
+connection is a stranger until a handler admits one of its requests. All strangers together get the
+turns of one connection, and have a memory quota of their own. So they can evict only each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from time import monotonic
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from kvstore.api.http.memory_queue import MemoryQueue
+from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.transport.aio.handlers import SMALL_CALL
+from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE, TurnScheduler
+from rpcgen_py.runtime.transport.limits import MemoryQuota
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py.runtime.transport.limits import LimitName, Limits
+
+log = rate_limited_logger(__name__)
+
+MAX_LARGE_REQUESTS: Final = 4
+"""Maximum number of large bodies, and of large responses, that a connection works on at a time.
+
+They count separately. A body waits for a call to end, which may first have to build its response.
+"""
+
+STRANGER_DIVISOR: Final = 4
+"""The memory quota of strangers is smaller than the others by this factor."""
+
+RESERVED_CONNECTIONS: Final = 128
+"""Connections that a full server leaves to strangers: new clients and health checks.
+
+Otherwise each new connection would evict the one before it.
+"""
+
+_Group: TypeAlias = "dict[ConnectionShare, None]"
+
+
+class ServerQuotas:
+    """The quotas of one server. `max_calls` limits the calls in progress on all connections."""
+
+    def __init__(
+        self, limits: Limits, max_calls: int, on_limit: Callable[[LimitName], object]
+    ) -> None:
+        self.limits = limits
+        self.on_limit = on_limit
+        self.turns = TurnScheduler(asyncio.get_running_loop())
+        self.request_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
+        """The memory of open requests, except for calls in progress."""
+        self.response_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
+        """The memory of responses that are being built, or have not been sent."""
+        self.memory_queue = MemoryQueue(self.response_memory, limits.max_buffered)
+        self.stranger_memory = MemoryQuota[ConnectionShare](limits.max_buffered // STRANGER_DIVISOR)
+        """The memory of the requests and responses of strangers."""
+        # Each connection is in one of these groups, behind those that have been in it for longer.
+        self.strangers: _Group = {}
+        self.idle: _Group = {}
+        self.busy: _Group = {}
+        """The connections with admitted requests, which may be long polls."""
+        self.job_count = 0
+        self._max_calls = max_calls
+        self._call_count = self._call_size = 0
+        self._stranger_queue: deque[Callable[[], None]] = deque()
+
+    def wait_among_strangers(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once, in the turn that all strangers share."""
+        self._stranger_queue.append(callback)
+        if len(self._stranger_queue) == 1:
+            self.turns.wait_for_turn(self._serve_strangers)
+
+    def _serve_strangers(self) -> None:
+        queue, deadline = self._stranger_queue, monotonic() + TIME_SLICE
+        try:
+            while queue and monotonic() < deadline:
+                try:
+                    queue[0]()
+                finally:
+                    queue.popleft()
+        finally:
+            if queue:
+                self.turns.wait_for_turn(self._serve_strangers)
+
+    def make_room(self) -> None:
+        """Close a connection if there is no room for another one."""
+        strangers, idle, busy = self.strangers, self.idle, self.busy
+        max_connections = self.limits.max_connections
+        if len(strangers) + len(idle) + len(busy) >= max_connections:
+            has_spare = len(strangers) > min(RESERVED_CONNECTIONS, max_connections // 4)
+            group = strangers if has_spare else idle or busy or strangers
+            next(iter(group)).evict("connections")
+
+    def count_calls(self, count: int, size: int) -> None:
+        """Add calls in progress and their bytes, or remove them if the numbers are negative."""
+        self._call_count += count
+        self._call_size += size
+        turns, was_full = self.turns, self.turns.is_full
+        turns.is_full = (
+            self._call_count >= self._max_calls or self._call_size >= self.limits.max_buffered
+        )
+        if was_full and not turns.is_full:
+            turns.schedule_round()
+
+    def reached_limit(self, size: int, *, is_first: bool) -> LimitName | None:
+        """Return the limit that keeps a call from starting while the server is full, if any.
+
+        A connection's first call can exceed the limits. But not for ever, because callers can
+        disconnect while their calls wait.
+        """
+        limits = self.limits
+        extra_calls = limits.max_connections if is_first else 0
+        extra_size = extra_calls * SMALL_CALL if size < SMALL_CALL else 0
+        if self._call_size >= limits.max_buffered + extra_size:
+            return "call_bytes"
+        return "calls" if self._call_count >= self._max_calls + extra_calls else None
+
+
+class ConnectionShare:
+    """One connection's share of the quotas. `drop` closes the connection at once."""
+
+    def __init__(self, quotas: ServerQuotas, peer: Peer, drop: Callable[[], None]) -> None:
+        self.quotas = quotas
+        self.large_bodies = asyncio.Semaphore(MAX_LARGE_REQUESTS)
+        self.large_responses = asyncio.Semaphore(MAX_LARGE_REQUESTS)
+        self.is_stranger = True
+        self._request_size = self._unsent_size = self._reserved_size = 0
+        self._peer = peer
+        self._drop = drop
+        self._call_count = self._call_size = 0
+        self._caller_count = 0
+        """The number of admitted requests whose handlers have not ended."""
+        self._waiters: deque[tuple[asyncio.Future[None], int]] = deque()
+        self._is_waiting_for_room = False
+        self._is_charged = False
+        self._is_congested = False
+        self._is_closed = False
+        quotas.make_room()
+        self._group = quotas.strangers
+        self._group[self] = None
+
+    def close(self) -> None:
+        """Give back the connection and its memory. Its calls count until they end."""
+        self._charge(0, 0)
+        self._is_closed = True
+        self._set_congested(is_congested=False)
+        self._group.pop(self, None)
+
+    def evict(self, limit: LimitName) -> None:
+        """Close the connection, because the server has reached a limit."""
+        log.info("%s is evicted at the limit of %s", self._peer, limit)
+        self.quotas.on_limit(limit)
+        self.close()
+        self._drop()
+
+    def update_sizes(self, request_size: int, unsent_size: int, *, is_congested: bool) -> None:
+        """Set the bytes of the open requests, and of their unsent responses.
+
+        The calls of a congested connection cannot end until its client reads. They must not keep
+        others from starting calls, so they count as requests, for which it can be evicted.
+        """
+        if is_congested != self._is_congested:
+            self._set_congested(is_congested=is_congested)
+        self._request_size = request_size - (0 if is_congested else self._call_size)
+        self._unsent_size = unsent_size
+        self._charge(self._request_size, unsent_size + self._reserved_size)
+
+    def _set_congested(self, *, is_congested: bool) -> None:
+        sign = self._is_congested - is_congested  # -1 removes the calls from the server's count
+        self._is_congested = is_congested
+        self.quotas.count_calls(sign * self._call_count, sign * self._call_size)
+        self._start_waiting_calls()
+
+    def reserve(self, size: int) -> None:
+        """Add the bytes of responses that are being built, or remove them if `size` is negative."""
+        self._reserved_size += size
+        self._charge(self._request_size, self._unsent_size + self._reserved_size)
+
+    def _charge(self, request_size: int, response_size: int) -> None:
+        """Set the bytes that the connection holds. A full quota evicts its largest holder.
+
+        Except for strangers, a small amount is free, so that small calls always have room.
+        """
+        if self.is_stranger:
+            size = 0 if self._is_closed else request_size + response_size
+            if largest := self.quotas.stranger_memory.update(self, size):
+                largest.evict("incomplete_call_bytes")
+            return
+        is_large = request_size > SMALL_CALL or response_size > SMALL_CALL
+        if (is_large or self._is_charged) and not self._is_closed:
+            self._is_charged = is_large
+            size = max(request_size - SMALL_CALL, 0)
+            if largest := self.quotas.request_memory.update(self, size):
+                largest.evict("incomplete_call_bytes")
+            size = 0 if self._is_closed else max(response_size - SMALL_CALL, 0)
+            if largest := self.quotas.response_memory.update(self, size):
+                largest.evict("unread_reply_bytes")
+
+    def count_callers(self, count: int) -> None:
+        """Add admitted requests, or remove them if `count` is negative."""
+        if self.is_stranger:
+            self._charge(0, 0)
+            self.is_stranger = False
+        self._caller_count += count
+        group = self.quotas.busy if self._caller_count else self.quotas.idle
+        if group is not self._group and not self._is_closed:
+            group[self] = self._group.pop(self)
+            self._group = group
+
+    def try_start_call(self, size: int) -> bool:
+        """Count a call in progress and return True, if there is room for it now."""
+        if self._waiters or self._reached_limit(size):
+            return False
+        self._count_calls(1, size)
+        return True
+
+    async def wait_to_start_call(self, size: int) -> None:
+        """Wait until there is room for a call, and count it."""
+        waiter = self.quotas.turns.loop.create_future()
+        self._waiters.append((waiter, size))
+        self._start_waiting_calls()
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            if not waiter.cancelled():  # it was already counted
+                self.end_call(size)
+            self._start_waiting_calls()
+            raise
+
+    def end_call(self, size: int) -> None:
+        """Stop counting a call."""
+        self._count_calls(-1, -size)
+        if self._waiters:
+            self._start_waiting_calls()
+
+    def _count_calls(self, count: int, size: int) -> None:
+        self._call_count += count
+        self._call_size += size
+        if not self._is_congested:
+            self.quotas.count_calls(count, size)
+
+    def _reached_limit(self, size: int) -> LimitName | None:
+        quotas = self.quotas
+        if self._call_count >= quotas.limits.max_queued:
+            return "calls_per_connection"
+        if quotas.turns.is_full:
+            return quotas.reached_limit(size, is_first=not self._call_count)
+        return None
+
+    def _start_waiting_calls(self) -> None:
+        while self._waiters and not self._is_congested:
+            waiter, size = self._waiters[0]
+            if not waiter.cancelled():
+                if limit := self._reached_limit(size):
+                    self.quotas.on_limit(limit)
+                    if self.quotas.turns.is_full and not self._is_waiting_for_room:
+                        self._is_waiting_for_room = True
+                        self.quotas.turns.wait_for_room(self._on_room)
+                    return
+                self._count_calls(1, size)
+                waiter.set_result(None)
+            self._waiters.popleft()
+
+    def _on_room(self) -> None:
+        self._is_waiting_for_room = False
+        self._start_waiting_calls()

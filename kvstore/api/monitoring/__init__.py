@@ -1,0 +1,1 @@
+"""The pages of the HTTP port: health checks, metrics and the status page."""

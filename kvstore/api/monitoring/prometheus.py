@@ -1,0 +1,158 @@
+"""The node's metrics, in the text format of Prometheus.
+
+Each scrape reads the current values from the node and its service.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final
+
+from prometheus_client import CollectorRegistry, PlatformCollector, ProcessCollector
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.registry import Collector
+
+from kvstore.limits import Limit, reached_counts
+from kvstore.memory import available_memory
+from kvstore.metrics import BOUNDS
+from kvstore.mvcc.command_results import RequestError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from kvstore.engine.interface import Engine
+    from kvstore.metrics import Histogram
+    from kvstore.service.kv_service import KvService
+
+_UPPER_BOUNDS: Final = (*map(str, BOUNDS), "+Inf")
+"""The upper bounds of a histogram's buckets, as Prometheus names them."""
+
+
+class NodeMetrics(Collector):
+    """A collector for the metrics of a node and its service."""
+
+    content_type: Final = CONTENT_TYPE_LATEST
+
+    def __init__(self, node: Engine, service: KvService) -> None:
+        """Collect metrics from `node` and `service`. Call the methods only in the event loop."""
+        self._node = node
+        self._service = service
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+        PlatformCollector(registry=self._registry)
+
+    async def text(self) -> bytes:
+        """Return all metrics in the text format."""
+        return generate_latest(self._registry)
+
+    def describe(self) -> Iterable[Metric]:
+        """Return nothing: a node that is starting has no numbers yet."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield every metric with its current value."""
+        yield from self._requests()
+        yield self._limits()
+        yield from self._members()
+        with suppress(OSError):
+            yield from self._memory()
+        report = self._service.report
+        for name, description, value in report.totals():
+            yield CounterMetricFamily(f"kvd_{name}", description, value=value)
+        with suppress(RequestError):  # the node is starting or stopping
+            for name, description, value in report.gauges():
+                yield GaugeMetricFamily(f"kvd_{name}", description, value=value)
+            yield from self._log_writes()
+
+    def _requests(self) -> Iterator[Metric]:
+        requests = self._service.requests
+        replies = CounterMetricFamily(
+            "kvd_requests", "Calls answered, by procedure and code.", labels=("procedure", "code")
+        )
+        for reply in requests.reply_counts():
+            replies.add_metric((reply.procedure, reply.code), reply.calls)
+        yield replies
+        seconds = HistogramMetricFamily(
+            "kvd_request_seconds",
+            "Time from the arrival of a call to its reply.",
+            labels=("procedure",),
+        )
+        for procedure, latencies in requests.latencies.items():
+            seconds.add_metric((procedure,), _buckets(latencies), latencies.seconds)
+        yield seconds
+
+    def _limits(self) -> Metric:
+        reached = CounterMetricFamily(
+            "kvd_limit_reached",
+            "Times that a limit has delayed, rejected or evicted a caller.",
+            labels=("limit",),
+        )
+        for limit in Limit:
+            reached.add_metric((limit.label,), reached_counts[limit])
+        return reached
+
+    def _members(self) -> Iterator[Metric]:
+        alarms = GaugeMetricFamily(
+            "kvd_alarm",
+            "Raised alarms: 1 no space, 2 corrupt, 3 damaged files, 4 copy, 5 lost changes, "
+            "6 other cluster, 7 slow disk.",
+            labels=("node", "kind"),
+        )
+        for alarm in self._node.alarms:
+            alarms.add_metric((str(alarm.node_id), str(alarm.kind)), 1)
+        yield alarms
+        reachable = GaugeMetricFamily(
+            "kvd_member_reachable",
+            "1 if the member replied recently.",
+            labels=("node",),
+        )
+        voters = GaugeMetricFamily(
+            "kvd_member_voter", "1 if the member has a vote, 0 for a learner.", labels=("node",)
+        )
+        lag = GaugeMetricFamily(
+            "kvd_member_behind_entries",
+            "Committed entries that the member does not have on disk yet, from the leader only.",
+            labels=("node",),
+        )
+        node = self._node
+        members = () if node.storage is None else node.members()  # etcd has its own
+        for member in members:
+            reachable.add_metric((str(member.id),), member.reachable)
+            voters.add_metric((str(member.id),), member.voter)
+        yield reachable
+        yield voters
+        if node.is_leader and (commit_index := node.status().commit_index) is not None:
+            for member in members:
+                lag.add_metric((str(member.id),), max(commit_index - member.match_index, 0))
+            yield lag
+
+    def _memory(self) -> Iterator[Metric]:
+        memory = available_memory()
+        for name, description, value in (
+            ("limit", "Memory of the host or, if less is free, of the container.", memory.limit),
+            ("free", "Free memory of the host or, if less, of the container.", memory.free),
+            ("reserve", "Free memory below which new data is rejected.", memory.reserve),
+        ):
+            yield GaugeMetricFamily(f"kvd_memory_{name}_bytes", description, value=value)
+
+    def _log_writes(self) -> Iterator[Metric]:
+        storage = self._node.storage
+        if storage is not None:
+            disk = storage.disk_stats()
+            writes = HistogramMetricFamily(
+                "kvd_log_write_seconds", "Time to write to the log and sync it to the disk."
+            )
+            writes.add_metric((), _buckets(disk.writes), disk.writes.seconds)
+            yield writes
+
+
+def _buckets(times: Histogram) -> list[tuple[str, float]]:
+    return list(zip(_UPPER_BOUNDS, accumulate(times.buckets), strict=True))

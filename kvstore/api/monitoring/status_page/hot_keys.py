@@ -1,0 +1,237 @@
+"""The most frequently read keys, and recent changes, for viewers who may see the names of keys.
+
+Anyone who can connect may see numbers. Only two kinds of viewers may see the names of keys:
+
+- The node's own user, and root, on this host. They can read the node's shared memory anyway. A
+  client address on the loopback interface does not prove who they are. So requests are rejected if
+  their process belongs to another user, or if a header shows that they come from elsewhere:
+
+      X-Forwarded-For, Via, ...     a reverse proxy, which forwards the requests of other people
+      Host: another name            a web site that uses DNS rebinding to reach this host
+
+- Owners of a client certificate, if the policy lets them read the key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import socket
+import struct
+import time
+from base64 import b64encode
+from ipaddress import ip_address
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import structs
+
+from kvstore.hotcache.inspector import ROUND_SECONDS, hottest
+from rpcgen_py.runtime.context import Identity
+
+if TYPE_CHECKING:
+    from kvstore.api.http.requests import HttpRequest
+    from kvstore.engine.interface import Engine
+    from kvstore.hotcache.inspector import HotKey
+    from kvstore.service.kv_service import KvService
+    from rpcgen_py.runtime.context import Peer
+
+MAX_KEYS: Final = 10
+"""Maximum number of keys to show."""
+
+_MAX_MEASURED: Final = 100
+"""Number of keys to measure. Some viewers are allowed to see only a few of them."""
+
+_DURATION: Final = 0.5
+"""Seconds that a measurement takes. It is short, because shutdown may have to wait for it."""
+
+_MAX_AGE: Final = 10.0
+"""Seconds after which a measurement is too old to be shown."""
+
+
+class HottestKeys:
+    """The most frequently read keys. A thread measures them while somebody has the page open."""
+
+    def __init__(self, node: Engine, service: KvService) -> None:
+        self._node = node
+        self.service = service
+        self._keys: list[HotKey] | None = None
+        self._measurement: asyncio.Future[list[HotKey]] | None = None
+        self._start_time = 0.0
+
+    async def visible_to(self, request: HttpRequest) -> dict[str, Any]:
+        """Return the keys that this viewer may see, or an explanation, for JSON."""
+        storage = self._node.storage
+        if storage is None or not storage.cache_segment:
+            return {"keys": None, "why": "This node shares no hot keys."}
+        if is_own_user(request):
+            keys = await self._read_keys(storage.cache_segment)
+        elif request.peer.certificate:
+            policy, viewer = self.service.policy, Identity(flavor=0, peer=request.peer)
+            keys = [
+                key
+                for key in await self._read_keys(storage.cache_segment)
+                if policy.may_read(viewer, key.namespace, key.key)
+            ]
+        else:
+            return {"keys": None, "why": login_instructions(request)}
+        return {"keys": [_as_json(key) for key in keys[:MAX_KEYS]], "why": ""}
+
+    async def _read_keys(self, segment: str) -> list[HotKey]:
+        """Return the keys of the last measurement, and start the next one.
+
+        All viewers share one measurement.
+        """
+        now = monotonic()
+        if now - self._start_time > _MAX_AGE:
+            self._keys = None
+        if self._measurement is None or self._measurement.done():
+            # Only the first viewer waits, so the first measurement is as short as possible.
+            seconds = ROUND_SECONDS if self._keys is None else _DURATION
+            work = asyncio.to_thread(_measure, segment, seconds)
+            self._measurement, self._start_time = asyncio.ensure_future(work), now
+            self._measurement.add_done_callback(self._store_result)
+        if self._keys is None:
+            return await asyncio.shield(self._measurement)
+        return self._keys
+
+    def _store_result(self, measurement: asyncio.Future[list[HotKey]]) -> None:
+        if not measurement.cancelled():
+            self._keys = measurement.result()
+
+
+async def changes_visible_to(request: HttpRequest, service: KvService) -> dict[str, Any]:
+    """Return the callers that make changes, and the keys that this viewer may see, for JSON."""
+    is_operator = is_own_user(request)
+    if not is_operator and not request.peer.certificate:
+        return {"callers": None, "keys": None, "why": login_instructions(request)}
+    viewer = None if is_operator else Identity(flavor=0, peer=request.peer)
+    changes = await service.recent_changes(viewer)
+    return {
+        "callers": [structs.asdict(caller) for caller in changes.callers],
+        "keys": [
+            {
+                "namespace": _text(row.name_space),
+                "prefix": _text(row.prefix),
+                "changes_per_second": row.changes_per_second,
+                "bytes_per_second": row.bytes_per_second,
+            }
+            for row in changes.keys
+        ],
+        "hidden_per_second": changes.hidden_per_second,
+        "why": "",
+    }
+
+
+def _measure(segment: str, seconds: float) -> list[HotKey]:
+    from kvstore.hotcache.interfaces import SegmentError
+    from kvstore.hotcache.segments import open_inspector
+
+    try:
+        inspector = open_inspector(segment, owners=(os.geteuid(),))
+    except SegmentError:  # the segment has just been removed, and will be replaced
+        return []
+    return hottest(inspector, time.sleep, seconds, _MAX_MEASURED)
+
+
+def _as_json(key: HotKey) -> dict[str, Any]:
+    return key._asdict() | {"namespace": _text(key.namespace), "key": _text(key.key)}
+
+
+def _text(data: bytes) -> str | dict[str, str]:
+    """Return bytes for JSON, as `kvctl -o json` does."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return {"base64": b64encode(data).decode()}
+
+
+_SOCK_DIAG: Final = 4  # the netlink protocol
+_BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY, the type of the request and the reply
+_NLM_F_REQUEST: Final = 1
+_ANY: Final = 0xFFFFFFFF  # any state, or any cookie
+
+_HEADER: Final = struct.Struct("=IHHII")
+"""`nlmsghdr`: length, type, flags, sequence number, port."""
+
+_STATES: Final = struct.Struct("=BBBxI")
+"""The start of `inet_diag_req_v2`: family, protocol, extensions, states."""
+
+_PORTS: Final = struct.Struct(">HH")
+"""The ports in `inet_diag_sockid`: local, then remote."""
+
+_COOKIE: Final = struct.Struct("=III")
+"""The end of `inet_diag_sockid`: interface, cookie."""
+
+_OWNER: Final = struct.Struct("=64xI")
+"""The user id in `inet_diag_msg`."""
+
+
+def socket_owner(peer: Peer, local_port: int) -> int | None:
+    """Return the user id of a client process on this host, or None if it is unknown.
+
+    Unix sockets have SO_PEERCRED for this, but TCP has no such option. Instead, the kernel
+    describes any socket on this host, if you know its addresses: see sock_diag(7).
+    """
+    client, server = ip_address(peer.host), ip_address(peer.local_host)
+    family = socket.AF_INET if client.version == 4 else socket.AF_INET6
+    body = b"".join(
+        (
+            _STATES.pack(family, socket.IPPROTO_TCP, 0, _ANY),
+            _PORTS.pack(peer.port, local_port),
+            client.packed.ljust(16, b"\0"),
+            server.packed.ljust(16, b"\0"),
+            _COOKIE.pack(0, _ANY, _ANY),
+        )
+    )
+    header = _HEADER.pack(_HEADER.size + len(body), _BY_FAMILY, _NLM_F_REQUEST, 0, 0)
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
+            kernel.send(header + body)
+            reply = kernel.recv(4096, socket.MSG_DONTWAIT)  # the reply is ready when `send` returns
+        _, message_type, *_ = _HEADER.unpack_from(reply)
+        if message_type != _BY_FAMILY:  # an error, such as no such socket
+            return None
+        (user_id,) = _OWNER.unpack_from(reply, _HEADER.size)
+        return int(user_id)
+    except (OSError, struct.error):  # this kernel does not support it
+        return None
+
+
+INSTRUCTIONS: Final = (
+    "Key names are shown only to the user that runs this node, on its own host, and to owners of a "
+    "client certificate. To see them from elsewhere, log in as that user with "
+    "ssh -L {port}:localhost:{port} HOST, and open http{s}://localhost:{port}/ here."
+)
+"""The text for viewers who may not see the names of keys."""
+
+_HOST: Final = re.compile(r"(?:\[([^\]]+)\]|([^:]+))(?::\d+)?")
+"""The format of the Host header: a name or address, and a port."""
+
+_PROXIED: Final = ("forwarded", "via", "x-real-ip")
+"""Headers that proxies add, in addition to those that begin with x-forwarded-."""
+
+
+def login_instructions(request: HttpRequest) -> str:
+    """Return the instructions for a viewer who may not see the names of keys."""
+    return INSTRUCTIONS.format(port=request.local_port, s="s" if request.peer.encrypted else "")
+
+
+def is_own_user(request: HttpRequest) -> bool:
+    """Return whether the viewer is this process's user or root, on this host."""
+    headers = request.headers
+    if any(name in _PROXIED or name.startswith("x-forwarded-") for name in headers):
+        return False
+    host, peer = _HOST.fullmatch(headers.get("host", "")), request.peer
+    if host is None or not _is_this_host(host[1] or host[2]) or not _is_this_host(peer.host):
+        return False
+    return socket_owner(peer, request.local_port) in {0, os.geteuid()}
+
+
+def _is_this_host(host: str) -> bool:
+    """Return whether a name or address always means this host, whatever DNS says."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"

@@ -1,0 +1,351 @@
+"""The state of a node and its cluster, as JSON (docs/operations/status-page.md).
+
+Only the leader knows the progress of all members and the address of its own page. A follower
+requests both from it.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from kvstore._generated import admin, kv
+from kvstore.engine.cluster.peers.addresses import is_loopback
+from kvstore.engine.results import MemberView, spare_voters
+from kvstore.memory import resident_bytes
+from kvstore.service.procedures import MEMBER_LIST, STATUS
+from kvstore.service.status import STATUS_PAGE, package_version
+from rpcgen_py.runtime.address import parse_address
+from rpcgen_py.runtime.errors import RpcError, XdrError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from kvstore.engine.interface import Engine
+    from kvstore.engine.results import DiskStats
+    from kvstore.service.forwarding import LeaderForwarder
+    from kvstore.service.kv_service import KvService
+    from kvstore.service.procedures import ProcedureSpec
+    from kvstore.service.status import Traffic
+
+LEADER_TIMEOUT: Final = 0.5
+"""Seconds to wait for the leader's reply."""
+
+LEADER_PAGE_CACHE_SECONDS: Final = 10.0
+"""Seconds for which the address of the leader's page is cached."""
+
+_HEADER: Final = kv.kv_request_header(
+    cluster_id=0,
+    session=0,
+    session_opened=0,
+    sequence=0,
+    lowest_unanswered=0,
+    consistency=kv.KV_LINEARIZABLE,
+    min_revision=0,
+    max_age_ms=0,
+    deadline_ms=int(LEADER_TIMEOUT * 1000),
+    hops=1,  # if the receiver is no longer the leader, it must not forward the call
+    trace_id=bytes(16),
+    name_space=b"",  # the default namespace
+    extensions=(),
+)
+
+
+_ROLES: Final = {
+    kv.KV_FOLLOWER: "follower",
+    kv.KV_CANDIDATE: "candidate",
+    kv.KV_LEADER: "leader",
+    kv.KV_LEARNER: "learner",
+}
+
+
+# fmt: off
+_COPIED_GAUGES: Final = (
+    "term", "revision", "compacted_revision", "keys", "data_bytes", "log_bytes",
+    "first_index", "last_index", "commit_index", "applied_index",
+)
+# fmt: on
+"""Gauges copied unchanged from `StatusReport`. With etcd, most are unknown."""
+
+
+def not_serving(reason: str) -> dict[str, Any]:
+    """Return the data for a node that is not serving. `reason` says why."""
+    problem = Problem(
+        "error", "not_serving", node_id=None, message=f"This node is not ready: {reason}."
+    )
+    return {"version": package_version(), "state": reason, "problems": [problem._asdict()]}
+
+
+class Overview:
+    """The statistics of a running node."""
+
+    def __init__(self, node: Engine, service: KvService) -> None:
+        self._node = node
+        self._service = service
+        self._leader = LeaderView(node, service.forwarder)
+        self._progress = MemberProgress()
+        self._uses_raft = node.storage is not None  # with etcd, nodes have no roles
+
+    async def update(self) -> dict[str, Any]:
+        """Return the current statistics. Raises `RequestError` during startup and shutdown."""
+        node, report = self._node, self._service.report
+        members = await self._leader.members() or node.members()
+        leader_page = await self._leader.page()
+        lags = self._progress.update(members)
+        gauges = {gauge.name: gauge.value for gauge in report.gauges()}
+        cache = None if node.storage is None else node.storage.cache_stats()
+        disk = None if node.storage is None else node.storage.disk_stats()
+        addresses = {member.node.id: member.node.address for member in report.members()}
+        leader, endpoints = node.leader, node.properties.get("etcd_endpoints", "")
+        role = _ROLES.get(node.status().role, "") if self._uses_raft else ""
+        return {
+            "version": package_version(),
+            "state": "",
+            "engine": node.properties.get("engine", "raft"),
+            "etcd_endpoints": endpoints.split(",") if endpoints else [],
+            "cluster_id": f"{node.cluster_id:016x}",
+            "node_id": node.node_id,
+            "address": addresses.get(node.node_id, ""),
+            "role": role,
+            "leader": {
+                "node_id": leader.node,
+                "address": addresses.get(leader.node, leader.address),
+                "page": leader_page,
+            }
+            if leader is not None and self._uses_raft
+            else None,
+            **{name: gauges.get(name) for name in _COPIED_GAUGES},
+            "memory_bytes": resident_bytes(),
+            "disk": None
+            if disk is None
+            else {"free_bytes": disk.free_bytes, "reserve_bytes": disk.reserve_bytes},
+            "uptime_seconds": round(gauges["uptime_seconds"], 1),
+            "requests": self._requests(),
+            "members": [
+                self._member(member, addresses.get(member.id, member.address), lags, role)
+                for member in members
+            ],
+            "problems": [problem._asdict() for problem in problems(node, members, lags, disk)],
+            "cache": None if cache is None else cache._asdict(),
+            "workers": None if report.workers is None else report.workers.totals()._asdict(),
+        }
+
+    def _requests(self) -> dict[str, Any]:
+        recent = self._service.report.recent.update()
+        return {
+            "seconds": round(recent.seconds, 1),
+            **_traffic(recent.total),
+            "under_way": self._service.requests.under_way,
+            "watches": self._service.watches.count,
+            "procedures": {name: _traffic(traffic) for name, traffic in recent.procedures.items()},
+        }
+
+    def _member(
+        self, member: MemberView, address: str, lags: Mapping[int, Lag], local_role: str
+    ) -> dict[str, Any]:
+        lag, leader = lags.get(member.id), self._node.leader
+        role = local_role
+        if self._uses_raft and member.id != self._node.node_id:
+            is_leader = leader is not None and leader.node == member.id
+            role = "leader" if is_leader else "follower" if member.voter else "learner"
+        return {
+            "node_id": member.id,
+            "address": address,
+            "role": role,
+            "reachable": member.reachable,
+            "lag_entries": None if lag is None else lag.entries,
+            "lag_seconds": None if lag is None or lag.seconds is None else round(lag.seconds, 1),
+        }
+
+
+def _traffic(traffic: Traffic) -> dict[str, float | None]:
+    return {
+        "per_second": round(traffic.per_second, 1),
+        "failures_per_second": round(traffic.failures_per_second, 1),
+        "median_ms": _milliseconds(traffic.median),
+        "p99_ms": _milliseconds(traffic.p99),
+    }
+
+
+def _milliseconds(seconds: float | None) -> float | None:
+    return None if seconds is None else round(seconds * 1000, 3)
+
+
+class LeaderView:
+    """Data from the leader. It is empty if the leader does not reply, or is this node."""
+
+    def __init__(self, node: Engine, forwarder: LeaderForwarder | None) -> None:
+        self._node = node
+        self._forwarder = forwarder
+        self._page = ""
+        self._last_request: tuple[int, float] = (0, 0.0)
+        """The leader whose page was last requested, and the time of the request."""
+
+    async def members(self) -> Sequence[MemberView]:
+        """Return the leader's list of members, with their progress."""
+        result = await self._call(MEMBER_LIST, admin.admin_call(header=_HEADER))
+        if not isinstance(result, admin.admin_members_result_KV_OK):
+            return ()
+        return [
+            MemberView(
+                member.node_id, member.address, member.voter, member.reachable, member.match_index
+            )
+            for member in result.ok.members
+        ]
+
+    async def page(self) -> str:
+        """Return the address of the leader's page, or "" if other hosts cannot reach one."""
+        leader = self._node.leader
+        if leader is None:
+            return ""
+        node_id, request_time = self._last_request
+        if node_id != leader.node or monotonic() - request_time > LEADER_PAGE_CACHE_SECONDS:
+            self._last_request = leader.node, monotonic()
+            self._page = ""
+            result = await self._call(STATUS, kv.kv_status_args(header=_HEADER))
+            if isinstance(result, kv.kv_status_result_KV_OK):
+                properties = {field.name: field.value for field in result.ok.properties}
+                self._page = _usable_address(properties.get(STATUS_PAGE, ""), leader.address)
+        return self._page
+
+    async def _call(self, spec: ProcedureSpec, arg: Any) -> Any:
+        """Call the leader. Return the result, or None if there is no reply."""
+        if self._forwarder is None or self._node.is_leader:
+            return None
+        try:
+            return (await self._forwarder.query_leader(spec, arg, LEADER_TIMEOUT)).result
+        except (RpcError, XdrError):
+            return None
+
+
+def _usable_address(page: str, leader: str) -> str:
+    """Return the address of a page if it is valid, and not local to the leader's host."""
+    if not page.startswith(("http://", "https://")):
+        return ""
+    host = parse_address(page.partition("://")[2].rstrip("/")).host
+    is_local = is_loopback(host) and not is_loopback(parse_address(leader).host)
+    return "" if is_local else page
+
+
+NORMAL_LAG: Final = 3.0
+"""Seconds of lag considered normal: replication takes time, and updates are a second apart."""
+
+
+class Lag(NamedTuple):
+    """The lag of a member. `seconds` is None if no update has seen the member up to date."""
+
+    entries: int
+    seconds: float | None
+
+
+class MemberProgress:
+    """Computes the lag of members from their progress at each update.
+
+    If a member now has all entries that existed at the previous update, it counts as up to date at
+    the time of that update.
+    """
+
+    def __init__(self) -> None:
+        self._last_index = 0
+        self._last_update = 0.0
+        self._up_to_date_at: dict[int, float] = {}
+
+    def update(self, members: Sequence[MemberView]) -> dict[int, Lag]:
+        """Return the lag of each member, or an empty dict if `members` is not from the leader."""
+        last_index = max((member.match_index for member in members), default=0)
+        if not last_index:
+            return {}
+        now = monotonic()
+        lags: dict[int, Lag] = {}
+        times: dict[int, float] = {}
+        for member in members:
+            entries = max(0, last_index - member.match_index)
+            up_to_date_at = self._up_to_date_at.get(member.id)
+            if not entries:
+                up_to_date_at = now
+            elif self._last_update and member.match_index >= self._last_index:
+                up_to_date_at = self._last_update
+            if up_to_date_at is not None:
+                times[member.id] = up_to_date_at
+            seconds = None if up_to_date_at is None else now - up_to_date_at
+            if seconds is not None and seconds < NORMAL_LAG:
+                seconds = 0.0
+            lags[member.id] = Lag(entries, seconds)
+        self._last_index, self._last_update, self._up_to_date_at = last_index, now, times
+        return lags
+
+
+LOW_SPACE_FACTOR: Final = 2
+"""A problem is shown if the free disk space is less than this multiple of the reserve."""
+
+_ADVICE: Final = {
+    kv.KV_ALARM_NO_SPACE: ("no_space", "Delete keys, or add disk space or memory."),
+    kv.KV_ALARM_CORRUPT: ("corrupt", "Replace this member with a new one."),
+    kv.KV_ALARM_DAMAGED_FILES: ("damaged_files", "The alarm ends when the node has restarted."),
+    kv.KV_ALARM_COPY: ("copy", ""),  # two processes run on copies of one data directory
+    kv.KV_ALARM_STRANGER: ("other_cluster", ""),  # another cluster uses the member's address
+    kv.KV_ALARM_CONFLICT: ("lost_changes", ""),  # the cluster lacks changes that the node has
+    kv.KV_ALARM_SLOW_DISK: ("slow_disk", "Check the disk, and what else uses it."),
+}
+"""The `kind` of each alarm's problem, and advice ("" if the alarm's message includes it)."""
+
+
+class Problem(NamedTuple):
+    """A problem. `severity` is "error", "warning" or "note"; `node_id` is None for the cluster."""
+
+    severity: str
+    kind: str
+    node_id: int | None
+    message: str
+
+
+def problems(
+    node: Engine, members: Sequence[MemberView], lags: Mapping[int, Lag], disk: DiskStats | None
+) -> Iterator[Problem]:
+    """Yield the problems of a node and its cluster, the most severe first."""
+    has_voters = any(member.voter for member in members)  # false with etcd
+    if node.leader is None:
+        message = "There is no leader, so the cluster accepts no changes."
+        if not has_voters:
+            message = "etcd has no quorum, or does not reply: changes and most reads fail."
+        elif spare_voters(members) < 0 and not any(member.is_rejected for member in members):
+            message += " Start the members that cannot be reached: a majority must run."
+        yield Problem("error", "no_leader", node_id=None, message=message)
+    for alarm in node.alarms:
+        kind, advice = _ADVICE.get(alarm.kind, (f"alarm_{alarm.kind}", ""))
+        message = f"{alarm.message}. {advice}".rstrip()
+        yield Problem("error", kind, alarm.node_id or None, message)
+    yield from _unreachable(members)
+    for member in members:
+        lag = lags.get(member.id)
+        if member.reachable and lag is not None and (lag.seconds or 0.0) > NORMAL_LAG:
+            message = f"Node {member.id} is {lag.entries:,} entries behind the leader."
+            yield Problem("warning", "behind", member.id, message)
+    if disk is not None and disk.free_bytes < LOW_SPACE_FACTOR * disk.reserve_bytes:
+        message = (
+            f"Only {disk.free_bytes >> 20} MiB are free on the disk of this node. With less than "
+            f"{disk.reserve_bytes >> 20} MiB, it rejects changes."
+        )
+        yield Problem("warning", "little_space", node.node_id, message)
+    for member in members:
+        if has_voters and not member.voter:
+            message = (
+                f"Node {member.id} is a learner and has no vote. Once it has caught up, run: "
+                f"kvctl member promote {member.id}"
+            )
+            yield Problem("note", "learner", member.id, message)
+
+
+def _unreachable(members: Sequence[MemberView]) -> Iterator[Problem]:
+    spare = spare_voters(members)
+    for member in members:
+        if member.reachable:
+            continue
+        message = f"Node {member.id} ({member.address}) cannot be reached."
+        if member.is_rejected:
+            message = (
+                f"Node {member.id} is running, but there is no connection to it: {member.problem}."
+            )
+        if member.voter and spare == 0:
+            message += " If another member fails, the cluster accepts no changes."
+        yield Problem("error" if spare < 0 else "warning", "unreachable", member.id, message)

@@ -1,0 +1,296 @@
+"""Limits on a node's use of disk and memory: snapshots, free space, and freed memory."""
+
+from __future__ import annotations
+
+import ctypes
+import logging
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from kvstore.engine.cluster.node.recovery import KEPT_SIZE
+from kvstore.engine.cluster.node.resource_monitor import ResourceMonitor
+from kvstore.engine.cluster.node.snapshotter import SnapshotPolicy, Snapshotter
+from kvstore.engine.errors import no_space_error
+from kvstore.memory import available_memory
+from kvstore.raft.log import encoded_size
+from kvstore.storage.directory import write_last_led_term
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from kvstore._generated import command as commands
+    from kvstore._generated import raft
+    from kvstore.config import NodeConfig
+    from kvstore.engine.cluster.node.log_writer import LogQueue
+    from kvstore.engine.cluster.node.recovery import Recovered
+    from kvstore.engine.cluster.node.sent_snapshots import DiskExecutor
+    from kvstore.engine.cluster.replica.interfaces import ChunkPort
+    from kvstore.engine.cluster.replica.replica import Replica
+    from kvstore.engine.errors import NodeError
+    from kvstore.memory import Memory
+    from kvstore.mvcc.state_machine import StateMachine
+    from kvstore.storage.vfs import Vfs
+
+Result = TypeVar("Result")
+log = logging.getLogger(__name__)
+
+_CHECK_INTERVAL_NS: Final = 250_000_000
+"""Time between checks of the free disk space and memory."""
+_COLLECT_STEPS: Final = 500
+"""Compacted versions to remove per event loop iteration while space is low."""
+
+
+class DiskManager:
+    """The snapshots and the disk space of one node. Implements `DiskSpaceCheck`."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        vfs: Vfs,
+        recovered: Recovered,
+        worker: DiskExecutor,
+        writer: LogQueue,
+        chunks: ChunkPort,
+        replica: Callable[[], Replica],
+        *,
+        policy: SnapshotPolicy | None = None,
+        available_memory: Callable[[], Memory] = available_memory,
+    ) -> None:
+        """`replica` returns the replica, which is created after this object.
+
+        By default, `policy` comes from the configuration.
+        """
+        self._worker = worker
+        self._writer = writer
+        self._replica = replica
+        self._raft_log = recovered.raft_log
+        self._space = ResourceMonitor(
+            config.node_id,
+            config.segment_size,
+            free_bytes=lambda: vfs.free_bytes(config.data_dir),
+            ready_bytes=lambda: recovered.wal.ready_bytes,
+            available_memory=available_memory,
+            free_files=lambda: vfs.free_files(config.data_dir),
+        )
+        self._trimmer = MallocTrimmer()
+        self._checked_at = 0
+        self._is_reclaiming = self._is_stopped = False
+        self._led_term = recovered.led_term
+        self._write_led_term = partial(write_last_led_term, vfs, config.data_dir)
+        self.snapshots: Snapshotter[StateMachine] = Snapshotter(
+            recovered.snapshots,
+            recovered.newest,
+            recovered.raft_log,
+            recovered.state_machine,
+            policy
+            or SnapshotPolicy(
+                min_log_size=config.min_log_size,
+                short_log_size=config.segment_size,
+                kept_size=min(KEPT_SIZE, config.min_log_size // 2),
+            ),
+            log_size=recovered.log_size,
+            worker=worker,
+            chunks=chunks,
+            space=self._space,
+            log_queue=writer,
+            replica=replica,
+        )
+        self._check_space(recovered.state_machine, unwritten=0)
+
+    def tick(self, now: int) -> None:
+        """Continue snapshots and check the disk. `now` is in nanoseconds of the boot clock."""
+        self.snapshots.tick(now)
+        replica = self._replica()
+        # If the leader restarts, this record allows it to start an election without a delay.
+        if replica.is_leader and replica.term != self._led_term:
+            self._led_term = replica.term
+            self._worker.run(partial(self._write_led_term, replica.term), _log_failure)
+        if now - self._checked_at >= _CHECK_INTERVAL_NS:
+            self._checked_at = now
+            self._check_space_now()
+        state_machine = self._replica().state_machine
+        # Everything that was written and is no longer in the data was removed.
+        removed = state_machine.written_bytes - state_machine.data_bytes
+        if self._trimmer.is_due(
+            now, state_machine.written_bytes + removed, is_short=self._space.is_short
+        ):
+            self._worker.run(self._trimmer.release, lambda *_: None)
+        if self._space.is_short and not self._is_reclaiming:
+            self._reclaim()
+
+    def _reclaim(self) -> None:
+        """Remove some compacted versions in each loop iteration, to free space quickly."""
+        has_more = self._replica().state_machine.collect(_COLLECT_STEPS)
+        self._is_reclaiming = has_more and self._space.is_short and not self._is_stopped
+        if self._is_reclaiming:
+            self._worker.call_soon(self._reclaim)
+
+    def _check_space_now(self) -> None:
+        replica = self._replica()
+        self._check_space(
+            replica.state_machine, replica.proposals.pending_bytes + self._writer.pending_bytes
+        )
+
+    def _check_space(self, state_machine: StateMachine, unwritten: int) -> None:
+        """Check how much disk space would be left after the next snapshot.
+
+        The snapshot will include the log entries that are not applied yet.
+        """
+        raft_log = self._raft_log
+        first = max(state_machine.applied_index + 1, raft_log.first)
+        unapplied = raft_log.slice(first, raft_log.stable + 1)
+        try:
+            self._space.check(state_machine.snapshot_bytes + encoded_size(unapplied), unwritten)
+        except OSError as error:
+            log.warning("cannot determine the free disk space and memory: %s", error)
+
+    def stop(self) -> None:
+        """Stop all snapshots. Blocks until the worker finishes its current job."""
+        self._is_stopped = True
+        self.snapshots.stop()
+        self._worker.stop()
+        self.snapshots.close()
+
+    def no_space(self) -> str:
+        """Return a message if disk space or memory is low, otherwise ""."""
+        return self._space.alarm_message() or self._writer.disk_full_reason or ""
+
+    def is_damaged(self) -> bool:
+        """Return True if damaged or missing files were found on the disk since the node started."""
+        return self.snapshots.is_damaged
+
+    def free_and_reserved_bytes(self) -> tuple[int, int]:
+        """Return how many bytes of the disk are free, and how many the node keeps in reserve."""
+        return self._space.free, self._space.reserve
+
+    # ------------------------------------------------------------------ `DiskSpaceCheck`
+
+    def check_command(self, command: commands.command, size: int) -> NodeError | None:
+        """Return the reason to reject a client's command of `size` bytes, or None to accept it."""
+        if self._writer.disk_full_reason is not None:
+            return no_space_error(self._writer.disk_full_reason)
+        if self._space.try_accept(size):
+            return None
+        if self._space.is_stale:
+            self._check_space_now()
+        return self._space.check_command(command, size)
+
+    def accepts(self, message: raft.message) -> bool:
+        """Return True if a leader's entries fit on the disk."""
+        # Do not check the disk again. The check would reset the number of accepted bytes, but miss
+        # the entries that the Raft core received in this loop iteration.
+        return self._writer.disk_full_reason is None and self._space.accepts(message)
+
+
+def _log_failure(_: None, error: Exception | None) -> None:
+    if error is not None:
+        log.info("could not record the term that this node leads: %s", error)
+
+
+_BATCH_DELAY: Final = 0.005
+"""Seconds to defer work that no caller is waiting for, so that it can be batched."""
+
+
+class DiskWorker:
+    """The thread that reads and writes snapshots, one job at a time.
+
+    It is also the replica's `Scheduler`. Call it in the event loop's thread.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Prepare the thread, which starts with the first job."""
+        self.call_soon: Callable[[Callable[[], None]], object] = loop.call_soon
+        """Calls a function in the next iteration of the event loop."""
+        self.call_soon_after_io: Callable[[Callable[[], None]], object] = partial(
+            loop.call_later, _BATCH_DELAY
+        )
+        """Calls a function after `_BATCH_DELAY`, so that the loop processes pending I/O first."""
+        self._loop = loop
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix="snapshots")
+        self._is_stopped = False
+
+    def run(
+        self,
+        job: Callable[[], Result],
+        callback: Callable[[Result | None, Exception | None], None],
+    ) -> None:
+        """Run `job` in the worker's thread, then `callback` in the loop's. Ignored after `stop`."""
+        if not self._is_stopped:
+            self._executor.submit(self._run_job, job, callback)
+
+    def stop(self) -> None:
+        """Wait for the current job, and drop the others. Blocks; may be called in any thread."""
+        self._is_stopped = True
+        self._executor.shutdown(cancel_futures=True)
+
+    def _run_job(
+        self,
+        job: Callable[[], Result],
+        callback: Callable[[Result | None, Exception | None], None],
+    ) -> None:
+        result: Result | None = None
+        error: Exception | None = None
+        try:
+            result = job()
+        except Exception as cause:  # noqa: BLE001 (passed to the callback)
+            error = cause
+        self._loop.call_soon_threadsafe(callback, result, error)
+
+
+TRIM_INTERVAL_NS: Final = 1_000_000_000
+"""Minimum time between calls to `MallocTrimmer.release`."""
+MIN_TRIMMED_BYTES: Final = 16 << 20
+"""Bytes that must be written or removed before it is worthwhile to return memory."""
+# Parameters of mallopt(3), numbered as in glibc's malloc.h, and the values to set.
+_M_MMAP_THRESHOLD: Final = -3
+_MIN_MAPPED_BYTES: Final = 8 << 20
+"""Blocks of at least this size get their own pages, which glibc returns as soon as they are freed.
+Without a fixed value, glibc raises this limit over time."""
+_M_TRIM_THRESHOLD: Final = -1
+_MAX_FREE_BYTES: Final = 64 << 20
+"""Free bytes that glibc keeps until `release` is called. If it returned them earlier, a node with
+large values would spend half of its CPU time on getting the same pages back from the kernel."""
+
+
+class MallocTrimmer:
+    """Returns freed memory to the operating system. Does nothing without glibc.
+
+    A busy node allocates and frees hundreds of megabytes. glibc keeps most of what is freed, so the
+    process would stay at its peak size. To prevent this, memory is returned after many bytes were
+    written or removed, and again a second later.
+    """
+
+    def __init__(self) -> None:
+        """Configure the allocator of this process."""
+        library = ctypes.CDLL(None)
+        self._trim = getattr(library, "malloc_trim", None)
+        if self._trim is not None:
+            library.mallopt(_M_MMAP_THRESHOLD, _MIN_MAPPED_BYTES)
+            library.mallopt(_M_TRIM_THRESHOLD, _MAX_FREE_BYTES)
+        self._checked_at = 0
+        self._processed_bytes = 0
+        self._must_repeat = False
+        """True if the next check returns memory even if little was written since the last one."""
+
+    def is_due(self, now: int, processed_bytes: int, *, is_short: bool) -> bool:
+        """Return whether to call `release`. `now` is in nanoseconds.
+
+        `processed_bytes` is the number of bytes written and removed so far. If `is_short`, memory
+        is low, so all freed memory should be returned: the kernel counts it as used.
+        """
+        if self._trim is None or now - self._checked_at < TRIM_INTERVAL_NS:
+            return False
+        self._checked_at = now
+        # The count can decrease when a snapshot replaces the state.
+        has_large_changes = abs(processed_bytes - self._processed_bytes) >= MIN_TRIMMED_BYTES
+        is_due = has_large_changes or self._must_repeat or is_short
+        if is_due:
+            self._processed_bytes, self._must_repeat = processed_bytes, has_large_changes
+        return is_due
+
+    def release(self) -> None:
+        """Return free memory. This blocks allocation in other threads for up to 1 ms per MB."""
+        if self._trim is not None:
+            self._trim(0)

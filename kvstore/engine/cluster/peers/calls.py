@@ -1,0 +1,192 @@
+"""Calls to other members: snapshots, health checks and forwarded calls.
+
+They use the connection for bulk data, so that they never delay a Raft message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore._generated import raft
+from kvstore.engine.cluster.peers.connection import PROCEDURES
+from rpcgen_py.runtime.errors import NotSentError, RpcError, XdrError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kvstore.engine.cluster.peers.connection import PeerConnection
+    from kvstore.engine.cluster.peers.link import MemberChannel
+    from kvstore.engine.cluster.replica.interfaces import HashedRange, SnapshotChunk
+    from rpcgen_py.runtime.client_core import PendingCall
+    from rpcgen_py.runtime.program import Procedure
+
+log = logging.getLogger(__name__)
+
+_FORWARD: Final = PROCEDURES["RAFT_FORWARD"]
+
+_REPLY_TIMEOUT: Final = 3.0
+"""Seconds to wait for the reply to a call that the other node answers immediately."""
+_SNAPSHOT_REPLY_TIMEOUT: Final = 60.0
+"""Seconds to wait for the reply to a chunk. The last reply comes after all data is written."""
+_CONNECT_TIMEOUT: Final = 0.1
+"""Seconds that a query waits for a connection.
+
+This is short, as another node may have become the leader.
+"""
+_REPLY_MARGIN: Final = 0.05
+"""Seconds of a forwarded call's time that are reserved for sending the reply back."""
+
+
+class MemberCalls:
+    """Calls from `node` to other members. `channel` returns a member's channel for bulk data.
+
+    Each `callback` gets the reply in a later iteration of the event loop, or None if there was
+    none. Implements `ChunkPort`.
+    """
+
+    def __init__(self, node: int, channel: Callable[[int], MemberChannel | None]) -> None:
+        self._node = node
+        self._channel = channel
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def send(
+        self,
+        to: int,
+        chunk: SnapshotChunk,
+        callback: Callable[[raft.snapshot_progress | None], None],
+    ) -> None:
+        """Send a chunk of a snapshot, after all earlier chunks."""
+        arguments = raft.snapshot_chunk(
+            from_=self._node,
+            announced=chunk.announced,
+            snapshot_id=chunk.snapshot_id,
+            offset=chunk.offset,
+            total=chunk.total,
+            data=chunk.data,
+        )
+        self._start_call(to, "RAFT_SNAPSHOT", arguments, _SNAPSHOT_REPLY_TIMEOUT, callback)
+
+    def check(
+        self,
+        to: int,
+        hashed_range: HashedRange,
+        callback: Callable[[raft.health_report | None], None],
+    ) -> None:
+        """Send the leader's health check to a member."""
+        request = raft.health_check(
+            revision=hashed_range.revision, compacted_revision=hashed_range.compacted_revision
+        )
+        self._start_call(to, "RAFT_HEALTH_CHECK", request, _REPLY_TIMEOUT, callback)
+
+    def request_membership(
+        self, to: int, callback: Callable[[raft.membership | None], None]
+    ) -> None:
+        """Request the list of the cluster's members from a member."""
+        self._start_call(
+            to, "RAFT_MEMBERSHIP", arguments=None, seconds=_REPLY_TIMEOUT, callback=callback
+        )
+
+    async def query(
+        self, to: int, program_number: int, procedure_number: int, arguments: bytes, seconds: float
+    ) -> bytes:
+        """Call a procedure of a member, as if forwarded, and return the packed result.
+
+        Raises `NotSentError` if the call was not executed. Another `RpcError` means that it may
+        have been executed, or may still be in progress.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + seconds
+        connection = await self._require_channel(to).ready(min(seconds, _CONNECT_TIMEOUT))
+        remaining = max(deadline - loop.time(), 0.0)
+        call = _forwarded_call(program_number, procedure_number, arguments, remaining)
+        reply: raft.forwarded_reply = await connection.call(_FORWARD, call, remaining)
+        if not reply.taken:
+            raise _not_taken_error(to)
+        return reply.results
+
+    def forward(
+        self,
+        to: int,
+        program_number: int,
+        procedure_number: int,
+        arguments: bytes,
+        seconds: float,
+        callback: Callable[[bytes | RpcError], None],
+    ) -> Callable[[], bool]:
+        """Forward a client's call, which has `seconds` left, to the leader `to`.
+
+        `callback` later gets what `query` would return or raise, but there is no timeout. Return a
+        function that abandons the call, and returns whether it may have been sent. Raises
+        `NotSentError` if there is no connection.
+        """
+        channel = self._require_channel(to)
+        connection = channel.connection
+        if connection is None:
+            raise NotSentError(f"node {to} cannot be reached: {channel.problem}")
+        call = _forwarded_call(program_number, procedure_number, arguments, seconds)
+        pending = connection.start_call(_FORWARD, call, partial(_pass_results, to, callback))
+        return partial(connection.abandon, pending)
+
+    def _require_channel(self, to: int) -> MemberChannel:
+        channel = self._channel(to)
+        if channel is None:
+            raise NotSentError(f"node {to} is not a member")
+        return channel
+
+    async def stop(self) -> None:
+        """Cancel all pending calls, except forwarded ones. Their callbacks are not called."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _start_call(
+        self, to: int, name: str, arguments: object, seconds: float, callback: Callable[[Any], None]
+    ) -> None:
+        channel, loop = self._channel(to), asyncio.get_running_loop()
+        if channel is None or (connection := channel.connection) is None:
+            loop.call_soon(callback, None)
+            return
+        task = loop.create_task(
+            self._call(connection, PROCEDURES[name], to, arguments, seconds, callback)
+        )
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _call(
+        self,
+        connection: PeerConnection,
+        procedure: Procedure[..., Any],
+        to: int,
+        arguments: object,
+        seconds: float,
+        callback: Callable[[Any], None],
+    ) -> None:
+        reply = None
+        try:
+            reply = await connection.call(procedure, arguments, seconds)
+        except (RpcError, XdrError) as error:
+            log.info("%s at node %d: %s", procedure.name, to, error)
+        callback(reply)
+
+
+def _forwarded_call(
+    program_number: int, procedure_number: int, arguments: bytes, seconds: float
+) -> raft.forwarded_call:
+    deadline_ms = max(1, int((seconds - _REPLY_MARGIN) * 1000))
+    return raft.forwarded_call(program_number, procedure_number, deadline_ms, arguments)
+
+
+def _pass_results(
+    node: int, callback: Callable[[bytes | RpcError], None], call: PendingCall[raft.forwarded_reply]
+) -> None:
+    if call.error is not None:
+        callback(call.error)
+    else:
+        callback(call.result.results if call.result.taken else _not_taken_error(node))
+
+
+def _not_taken_error(node: int) -> NotSentError:
+    return NotSentError(f"node {node} does not accept calls now")

@@ -1,0 +1,178 @@
+"""The leader and the reachable members, as this node sees them, and errors that name them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kvstore.engine.errors import (
+    deadline_error,
+    entry_replaced_error,
+    no_quorum_error,
+    not_leader_error,
+)
+from kvstore.engine.results import MemberView, NodeHealth
+from kvstore.mvcc.members import members_of
+from kvstore.raft.state import NOBODY
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kvstore.engine.cluster.replica.context import ReplicaContext
+    from kvstore.engine.cluster.replica.interfaces import ReplicaInterfaces
+    from kvstore.engine.cluster.replica.options import ReplicaOptions
+    from kvstore.engine.errors import NodeError
+
+_MISSED_HEARTBEATS: Final = 3
+"""Number of heartbeats that a member may miss before this node prefers other members."""
+
+
+_GIVE_UP_TIMEOUTS: Final = 3
+"""Number of election timeouts for which uncommitted changes wait for a new leader.
+
+A node that has just started does not vote during the first timeout. After that, up to two more can
+pass before a node starts an election.
+"""
+
+
+class ClusterView:
+    """This node's knowledge of which members are reachable."""
+
+    def __init__(
+        self, options: ReplicaOptions, interfaces: ReplicaInterfaces, replica: ReplicaContext
+    ) -> None:
+        """Count a member as unreachable if it was silent for an election timeout."""
+        self._node = options.node
+        self._election_timeout_ns = options.election_ns
+        self._recent_ns = _MISSED_HEARTBEATS * options.heartbeat_ticks * options.tick_ns
+        self._clock = interfaces.clock
+        self._network = interfaces.network
+        self._replica = replica
+        self._leader = NOBODY
+        self._leader_since = self._clock.now()
+        self.health: dict[int, NodeHealth] = {}
+        """The health of the members that have responded to this leader's last health check."""
+        self.stall_reason = ""
+        """The disk problem that has kept this node behind the others for some seconds, or ""."""
+
+    def on_leader_changed(self) -> None:
+        """Record when this node got a new leader or lost its leader."""
+        leader = self._replica.raft.state.lead
+        if leader != self._leader:
+            self._leader, self._leader_since = leader, self._clock.now()
+
+    def leader_known_ns(self, now: int) -> int:
+        """Return how long this node has known its leader, in nanoseconds, or 0 if it has none."""
+        return now - self._leader_since if self._leader else 0
+
+    def is_leaderless(self, now: int) -> bool:
+        """Return True if there is no leader, and none is likely to be elected soon.
+
+        Calls that need a leader are rejected in this case. If no majority was reachable for an
+        election timeout, no leader can be elected.
+        """
+        return not self._leader and (
+            self.has_given_up(now)
+            or (
+                self._leaderless_ns(now) > self._election_timeout_ns
+                and not self._is_quorum_active(now)
+            )
+        )
+
+    def has_given_up(self, now: int) -> bool:
+        """Return True if there has been no leader for so long that even changes in the log fail.
+
+        They wait longer than other calls, because a new leader may still commit or replace them.
+        """
+        return self._leaderless_ns(now) > _GIVE_UP_TIMEOUTS * self._election_timeout_ns
+
+    def _leaderless_ns(self, now: int) -> int:
+        return 0 if self._leader else now - self._leader_since
+
+    def choose_preferred_followers(self) -> None:
+        """Choose the followers to which the leader sends new entries at once.
+
+        Pick just enough for a majority, preferring those that were recently active.
+        """
+        state = self._replica.state_machine.conf_state
+        cutoff = self._clock.now() - self._recent_ns
+        preferred: set[int] = set()
+        for voters in (state.voters, state.voters_outgoing):
+            peers = [node for node in voters if node != self._node]
+            # Recently active peers first. The sort is stable, so the choice rarely changes.
+            peers.sort(key=lambda node: (self._network.last_active(node) or 0) < cutoff)
+            # This node counts towards the majority if it is a voter.
+            preferred.update(peers[: len(voters) // 2 + (self._node not in voters)])
+        self._replica.raft.set_preferred_followers(preferred)
+
+    def is_reachable(self, node: int, now: int) -> bool:
+        """Return True if a node was active within the last election timeout."""
+        if node == self._node:
+            return True
+        last_active = self._network.last_active(node)
+        return last_active is not None and now - last_active <= self._election_timeout_ns
+
+    def address(self, node: int) -> str:
+        """Return the address of a member, or "" if it is unknown."""
+        info = self._replica.state_machine.members.get(node)
+        return "" if info is None else info.address
+
+    def members(self) -> tuple[MemberView, ...]:
+        """Return all members in order of their ids."""
+        state, now = self._replica.state_machine.conf_state, self._clock.now()
+        voters = {*state.voters, *state.voters_outgoing}
+        is_leader = self._replica.is_leader
+        match_indices = self._replica.raft.match_indices() if is_leader else {}
+        return tuple(
+            MemberView(
+                id=node,
+                address=self.address(node),
+                voter=node in voters,
+                reachable=self.is_reachable(node, now),
+                match_index=match_indices.get(node, 0),
+                problem="" if node == self._node else self._network.problem(node),
+                is_rejected=node != self._node and self._network.is_rejected(node),
+                health=self.health.get(node, NodeHealth.UNKNOWN),
+            )
+            for node in sorted(members_of(state))
+        )
+
+    def timeout_error(self, activity: str, *, executed: int, is_change: bool = True) -> NodeError:
+        """Return the error for a call that timed out: no quorum, or deadline exceeded.
+
+        `activity` completes the sentence "the deadline passed while ...". `executed`
+        (KV_EXECUTED_...) says whether a change may still happen.
+        """
+        if self._replica.raft.state.lead and self._is_quorum_active(self._clock.now()):
+            return deadline_error(activity, executed=executed, changes=is_change)
+        return no_quorum_error(self.members(), executed=executed, changes=is_change)
+
+    def _is_quorum_active(self, now: int) -> bool:
+        """Return True if a majority was active within the last election timeout."""
+        return self._is_majority(lambda node: self.is_reachable(node, now))
+
+    def is_majority_healthier(self, health: NodeHealth) -> bool:
+        """Return True if a majority of the voters is known to be in better health than `health`."""
+        # The healthiest node has the lowest value, and an unknown one the highest.
+        return self._is_majority(lambda node: self.health.get(node, NodeHealth.UNKNOWN) < health)
+
+    def _is_majority(self, condition: Callable[[int], bool]) -> bool:
+        """Return True if `condition` is true of a majority of the voters.
+
+        During a membership change, this must be a majority of the old and of the new voters.
+        """
+        state = self._replica.state_machine.conf_state
+        return all(
+            2 * sum(map(condition, voters)) > len(voters)
+            for voters in (state.voters, state.voters_outgoing)
+            if voters
+        )
+
+    def not_leader_error(self) -> NodeError:
+        """Return the error that names the leader."""
+        lead = self._replica.raft.state.lead
+        return not_leader_error(lead, self.address(lead))
+
+    def replaced_error(self) -> NodeError:
+        """Return the error for a change whose log entry was replaced by another leader's."""
+        lead = self._replica.raft.state.lead
+        return entry_replaced_error(lead, self.address(lead))

@@ -1,0 +1,45 @@
+"""The interface that `Replica` exposes to its components, so that they need not import it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from kvstore.engine.cluster.replica.applier import Applier
+    from kvstore.mvcc.state_machine import StateMachine
+    from kvstore.raft.core import Raft
+
+
+class ReplicaContext(Protocol):
+    """The replica as its parts see it. `Replica` implements this."""
+
+    raft: Raft
+    state_machine: StateMachine
+    """The state machine. A received snapshot replaces it."""
+    applier: Applier
+    stopped: bool
+    """True once the replica ignores all events."""
+    writing: int
+    """Number of appends that are being written to disk."""
+    was_single_call: bool
+    """True if the last round served only one call, so the next round probably will, too."""
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this node is the leader."""
+
+    @property
+    def is_only_voter(self) -> bool:
+        """True if this node is the only voter."""
+
+    def check_serving(self) -> None:
+        """Raise `NodeError` if this node accepts no more calls."""
+
+    def on_call_added(self) -> None:
+        """Handle a new call: at once if it is probably the only one, else together with others."""
+
+    def wake(self) -> None:
+        """Schedule a round, in which all calls of this turn of the event loop are handled."""
+
+    def fail(self, reason: str) -> None:
+        """Stop for good, reject all calls, and report the reason."""

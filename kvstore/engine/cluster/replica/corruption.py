@@ -1,0 +1,205 @@
+"""Corruption checks: the leader compares hashes of all members' data.
+
+round:  revisions to hash ──► health checks to all members ──► hashes ──► report
+               ▲                                                            │
+               └──── after the interval, or sooner after a compaction ──────┘
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvstore._generated import raft
+from kvstore.engine.cluster.replica.interfaces import NO_CONTENT, HashedRange
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from collections.abc import Set as AbstractSet
+
+    from kvstore.engine.cluster.replica.interfaces import Clock
+    from kvstore.mvcc.state_machine import StateMachine
+
+
+ROUND_MAX_NS: Final = 600_000_000_000
+"""Maximum duration of a round. Members whose hashes are not ready by then are skipped."""
+
+_COMPACTED_DIVISOR: Final = 6
+"""After a compaction, the next round starts after a sixth of the interval."""
+
+
+class CorruptionReport(NamedTuple):
+    """The result of a round. `differing` are the nodes whose contents seem to be wrong.
+
+    `behind` are those that did not reach the revision in time. `agreed` is True if all members were
+    compared and none differs.
+    """
+
+    hashed_range: HashedRange
+    compared: frozenset[int]
+    differing: frozenset[int]
+    behind: frozenset[int]
+    agreed: bool
+
+
+class CorruptionMonitor:
+    """The schedule and results of comparisons, on the leader. Times are boot-clock nanoseconds."""
+
+    def __init__(self, interval_ns: int) -> None:
+        """Compare every `interval_ns` nanoseconds, or never if it is 0."""
+        self._interval_ns = interval_ns
+        self.hashed_range = NO_CONTENT
+        """The revisions whose hashes are being compared, or `NO_CONTENT` between two rounds."""
+        self.reset(0)
+
+    def reset(self, now: int) -> None:
+        """Start over: this node has become the leader."""
+        self.hashed_range = NO_CONTENT
+        self._started_at = self._ended_at = now
+        self._last_compacted_revision = 0
+        self._members: frozenset[int] = frozenset()
+        self._results: dict[int, HashResult | None] = {}
+
+    def tick(
+        self, now: int, state_machine: StateMachine, members: AbstractSet[int]
+    ) -> CorruptionReport | None:
+        """Start a round if one is due, or return the result of a finished one."""
+        if self.hashed_range == NO_CONTENT:
+            if self._is_due(now, state_machine) and len(members) > 1:
+                self.hashed_range = HashedRange(
+                    state_machine.revision, state_machine.compacted_revision
+                )
+                self._started_at = now
+                self._members = frozenset(members)
+                self._results = {}
+            return None
+        if not self._is_over(now, members):
+            return None
+        report = self._create_report()
+        self._last_compacted_revision = self.hashed_range.compacted_revision
+        self._ended_at = now
+        self.hashed_range = NO_CONTENT
+        return report
+
+    def record_hash(self, node: int, hashed_range: HashedRange, result: HashResult | None) -> None:
+        """Record a member's result, or None if it did not respond."""
+        if hashed_range == self.hashed_range and node in self._members:
+            self._results[node] = result
+
+    def _is_due(self, now: int, state_machine: StateMachine) -> bool:
+        if not self._interval_ns:
+            return False
+        was_compacted = state_machine.compacted_revision != self._last_compacted_revision
+        interval = self._interval_ns // _COMPACTED_DIVISOR if was_compacted else self._interval_ns
+        return now - self._ended_at >= interval
+
+    def _is_over(self, now: int, members: AbstractSet[int]) -> bool:
+        if now - self._started_at >= ROUND_MAX_NS:
+            return True
+        remaining_members = self._members & members  # without those removed since the start
+        return self._results.keys() >= remaining_members and not any(
+            result is not None and result.state in {raft.HASH_UNDER_WAY, raft.HASH_NOT_ASKED}
+            for result in self._results.values()
+        )
+
+    def _create_report(self) -> CorruptionReport:
+        hashes = {
+            node: result.hash
+            for node, result in self._results.items()
+            if result is not None and result.state == raft.HASH_DONE
+        }
+        differing: frozenset[int] = frozenset()
+        most_common = Counter(hashes.values()).most_common(1)
+        if most_common:
+            majority_hash, count = most_common[0]
+            if 2 * count > len(hashes):
+                differing = frozenset(
+                    node for node, content_hash in hashes.items() if content_hash != majority_hash
+                )
+            else:
+                # Without a majority, any of them may be wrong.
+                differing = frozenset(hashes)
+        compared = frozenset(hashes)
+        agreed = compared == self._members and not differing
+        behind = frozenset(
+            node
+            for node, result in self._results.items()
+            if result is not None and result.state == raft.HASH_UNDER_WAY
+        )
+        return CorruptionReport(self.hashed_range, compared, differing, behind, agreed)
+
+
+SLICE_NS: Final = 2_000_000
+"""Time spent on hashing at each tick."""
+
+_NO_HASH: Final = bytes(raft.CONTENT_HASH_SIZE)
+
+
+class HashResult(NamedTuple):
+    """The state of a hash (HASH_...), with the hash itself if it is HASH_DONE."""
+
+    state: int
+    hash: bytes = _NO_HASH
+
+
+_NOT_REQUESTED: Final = HashResult(raft.HASH_NOT_ASKED)
+
+_UNDER_WAY: Final = HashResult(raft.HASH_UNDER_WAY)
+
+_TOO_LATE: Final = HashResult(raft.HASH_TOO_LATE)
+
+
+class ContentHasher:
+    """The computation of the last requested hash, in time slices between changes.
+
+    Meanwhile, the state machine keeps the old versions that the hash covers.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._hashed_range = NO_CONTENT
+        self._result = _NOT_REQUESTED
+        self._state_machine: StateMachine | None = None
+        self._slices: Iterator[bytes | None] | None = None
+
+    def request(self, hashed_range: HashedRange) -> HashResult:
+        """Return the hash of these revisions if it is ready, otherwise let `tick` compute it."""
+        if hashed_range != self._hashed_range:
+            self.cancel()
+            self._hashed_range = hashed_range
+            self._result = _NOT_REQUESTED if hashed_range == NO_CONTENT else _UNDER_WAY
+        return self._result
+
+    def tick(self, state_machine: StateMachine) -> None:
+        """Compute for one time slice, once the state machine has reached the requested revision."""
+        if self._result.state != raft.HASH_UNDER_WAY:
+            return
+        if state_machine is not self._state_machine:  # a snapshot has replaced it, so start again
+            self.cancel()
+            self._state_machine = state_machine
+        hashed_range = self._hashed_range
+        if self._slices is None:
+            if state_machine.compacted_revision > hashed_range.compacted_revision:
+                self._result = _TOO_LATE
+                return
+            if (
+                state_machine.compacted_revision < hashed_range.compacted_revision
+                or state_machine.revision < hashed_range.revision
+            ):
+                return  # this node has not applied these revisions yet
+            self._slices = state_machine.hash(hashed_range.revision)
+        deadline = self._clock.now() + SLICE_NS
+        for content_hash in self._slices:
+            if content_hash is not None:
+                self._result = HashResult(raft.HASH_DONE, content_hash)
+                self.cancel()
+                return
+            if self._clock.now() >= deadline:
+                return
+
+    def cancel(self) -> None:
+        """Stop computing, and release the state machine's old versions."""
+        slices, self._slices = self._slices, None
+        close = getattr(slices, "close", None)
+        if close is not None:  # a generator, which keeps the old versions until it is closed
+            close()

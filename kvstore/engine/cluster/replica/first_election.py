@@ -1,0 +1,126 @@
+"""The first election and the first votes after a node has started.
+
+When a voter responds to its leader's heartbeat, it promises not to vote for another node for an
+election timeout. These promises are not on disk. So after a restart a node votes for nobody until
+all of them have expired. It need not wait if no leader can be relying on such a promise, that is,
+if the cluster never had another member or this node led the last term itself.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kvstore._generated import raft
+from kvstore.raft.election import BY_FORMER_LEADER
+
+if TYPE_CHECKING:
+    from kvstore.engine.cluster.replica.interfaces import Clock
+    from kvstore.engine.cluster.replica.options import ReplicaOptions
+    from kvstore.mvcc.state_machine import StateMachine
+    from kvstore.raft.core import Raft
+
+
+class FirstElection:
+    """The election rules for a node that has just started, until it votes normally."""
+
+    def __init__(
+        self,
+        options: ReplicaOptions,
+        clock: Clock,
+        core: Raft,
+        state_machine: StateMachine,
+        *,
+        fresh: bool,
+        led_term: int,
+    ) -> None:
+        """`fresh` is True for a new log: this node cannot have made any promise.
+
+        `led_term` is the last term if this node led it, else 0.
+        """
+        self._node = options.node
+        self._clock = clock
+        self._core = core
+        self._led_term = led_term
+        self._abstains_until = 0 if fresh else clock.now() + options.election_ns
+        # The core's time may advance by this many ticks before the promises expire. One more tick
+        # could make the core start an election.
+        self._remaining_ticks = 0 if fresh else options.election_ticks - 1
+        self._start_commit = core.state.log.committed
+        self._may_have_had_others = state_machine.applied_index > 0
+        self.is_over = False
+        """True once this node has started an election as the only voter, or has other voters."""
+
+    @property
+    def is_abstaining(self) -> bool:
+        """True while promises from before the restart may still be binding."""
+        return self._clock.now() < self._abstains_until
+
+    def tick(self, state_machine: StateMachine) -> bool:
+        """Start an election if that is safe. Return True if the core's time may advance.
+
+        While this node abstains, the core must not reach its own election timeout.
+        """
+        if not self.is_abstaining:
+            if not self.is_over:
+                self.campaign_if_alone(state_machine)
+            return True
+        state = self._core.state
+        is_alone = state_machine.only_voter == self._node
+        if state.term == self._led_term and not (state.lead or is_alone or state.election_delay):
+            # Repeated at each tick, because the other members may still be starting. With an
+            # `election_delay`, this node is unhealthy, and another one should lead.
+            self._core.campaign()
+        if not self._remaining_ticks:
+            return False
+        self._remaining_ticks -= 1
+        return True
+
+    def campaign_if_alone(self, state_machine: StateMachine) -> None:
+        """Start an election at once if no other node's vote or promise is needed.
+
+        Uncommitted entries may add other voters, so check them first. A leader that was removed may
+        still hold this node's promise, so wait until that has expired.
+        """
+        if state_machine.applied_index < self._start_commit:
+            return
+        is_alone = state_machine.only_voter == self._node
+        if is_alone and self.is_abstaining and not self._was_always_alone(state_machine):
+            return  # `tick` tries again
+        self.is_over = True
+        if not is_alone:
+            return
+        log = self._core.state.log
+        uncommitted = self._core.entries(log.committed + 1, log.last_index)
+        if any(entry.type != raft.ENTRY_NORMAL for entry in uncommitted):
+            return
+        self._abstains_until = 0
+        self._core.campaign()
+
+    def may_vote(self, message: raft.message) -> bool:
+        """Return True if this node may vote for a candidate despite its unexpired promises.
+
+        This is allowed if the candidate led the previous term and has restarted since. In that
+        case, no other leader can hold a lease:
+
+        - Each term has at most one leader. So a promise made in the previous term was made to the
+          candidate, whose lease ended when it stopped.
+        - A lease of an earlier term had expired when the candidate won the previous term. At least
+          one of the candidate's voters had made that promise, and voted only after it had expired.
+        - A leader of a later term was elected by a majority, which has its term on disk and so
+          rejects the candidate.
+        """
+        return message.context == BY_FORMER_LEADER and message.term > self._core.state.term
+
+    def record_other_members(self) -> None:
+        """Record that the cluster has, or may have had, other members."""
+        self._may_have_had_others = True
+
+    def _was_always_alone(self, state_machine: StateMachine) -> bool:
+        """Return True if this cluster is known to have never had another member.
+
+        New members get higher ids than all earlier ones. Lower ids belonged to initial members, or
+        to members before this one. A snapshot does not mention them once they are removed.
+        """
+        return state_machine.highest_member == self._node and (
+            self._node == 1 or not self._may_have_had_others
+        )

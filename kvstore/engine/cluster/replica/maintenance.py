@@ -1,0 +1,385 @@
+"""Tasks that a node does by itself, a little at each tick. Only the leader proposes commands.
+
+every node                     leader
+
+ContentHasher  ─┐              CorruptionMonitor ──► AlarmKeeper ─┐
+disk health    ─┴─ reports ──►                       Compactor   ─┼──► log
+feature level  ─────────────►                     feature level  ─┘
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvstore._generated import command as commands
+from kvstore._generated import kv, raft
+from kvstore.engine.cluster.replica.compaction import Compactor
+from kvstore.engine.cluster.replica.corruption import ContentHasher, CorruptionMonitor, HashResult
+from kvstore.engine.cluster.replica.interfaces import NO_CONTENT, HashedRange
+from kvstore.engine.cluster.replica.membership import transfer_candidates
+from kvstore.engine.results import NodeHealth
+from kvstore.mvcc.command_results import RequestError
+from kvstore.mvcc.log_commands import cluster_command
+from kvstore.mvcc.members import members_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable
+    from collections.abc import Set as AbstractSet
+
+    from kvstore.engine.cluster.replica.compaction import Retention
+    from kvstore.engine.cluster.replica.corruption import CorruptionReport
+    from kvstore.engine.cluster.replica.interfaces import Clock, OtherMembers
+    from kvstore.engine.cluster.replica.replica import Replica
+    from kvstore.mvcc.state_machine import StateMachine
+
+
+log = logging.getLogger(__name__)
+
+
+CHECK_NS: Final = 1_000_000_000
+"""Time between two health checks by the leader."""
+
+TRANSFER_NS: Final = 5_000_000_000
+"""Minimum time for which a node leads before it transfers leadership, and between two attempts."""
+
+CONFIRM_NS: Final = 2_500_000_000
+"""Time for which a majority must have been healthier than the leader before it transfers.
+
+If the nodes share a storage system, all disks fail and recover at about the same time. But the
+leader knows its own health at once, and that of the others only after the next health checks.
+"""
+
+STALL_NS: Final = 3_000_000_000
+"""Time for which a node with a bad disk may be behind and apply nothing. Then clients must move."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MaintenanceOptions:
+    """The options of maintenance. `hash_check_ns` is the interval of data checks, or 0 for none."""
+
+    node: int
+    retention: Retention
+    hash_check_ns: int
+
+
+class Maintenance:
+    """The maintenance of one node. Use it from one thread; each call takes a few milliseconds."""
+
+    def __init__(
+        self,
+        options: MaintenanceOptions,
+        clock: Clock,
+        replica: Replica,
+        other_members: OtherMembers,
+        no_space: Callable[[], str],
+        slow_disk: Callable[[], str],
+        is_damaged: Callable[[], bool],
+    ) -> None:
+        """`no_space` returns why this node is short of space, or an empty string.
+
+        `slow_disk` does the same for slow writes to its log. `is_damaged` returns True if damaged
+        files were found on its disk since the node started.
+        """
+        self._options = options
+        self._clock = clock
+        self._replica = replica
+        self._other_members = other_members
+        self._no_space = no_space
+        self._slow_disk = slow_disk
+        self._is_damaged = is_damaged
+        self._hasher = ContentHasher(clock)
+        self._corruption_monitor = CorruptionMonitor(options.hash_check_ns)
+        self._compactor = Compactor(options.retention)
+        self._alarms = AlarmKeeper()
+        self._term = 0
+        """The term in which this node leads, or 0."""
+        self._checked_at = 0
+        self._pending_checks: set[int] = set()
+        """The members that have not replied to their last health check."""
+        self._pending_kinds: set[int] = set()
+        """The kinds of commands that this leader has proposed, but not applied yet."""
+        self._next_transfer_at = 0
+        """The earliest time at which this leader may transfer leadership."""
+        self._applied_index = 0
+        self._progressed_at = clock.now()
+        """The last time at which this node applied an entry, or had none to apply."""
+        self._health = NodeHealth.GOOD
+        self._update_health()
+
+    # ------------------------------------------------------------------ any node
+
+    def tick(self) -> None:
+        """Continue all tasks."""
+        replica = self._replica
+        state_machine = replica.state_machine
+        now = self._clock.now()
+        self._update_health()
+        self._check_progress(now)
+        self._hasher.tick(state_machine)
+        self._compactor.observe(now, state_machine)
+        if not replica.is_leader or state_machine.applied_term != replica.term:
+            self._term = 0
+            return
+        if self._term != replica.term:
+            self._term = replica.term
+            self._start_term(now)
+        self._run_leader_tasks(now, state_machine)
+
+    def health_check(self, hashed_range: HashedRange) -> raft.health_report:
+        """Return this node's reply to the leader's health check."""
+        state, content_hash = self._hasher.request(hashed_range)
+        if state == raft.HASH_NOT_ASKED and self._is_damaged():
+            state = raft.HASH_NOT_ASKED_DISK_DAMAGED
+        # A text in raft.x has at most 1024 bytes, and a character takes up to four.
+        return raft.health_report(
+            no_space=self._no_space()[:256],
+            slow_disk=self._slow_disk()[:256],
+            state=state,
+            hash=content_hash,
+        )
+
+    def _update_health(self) -> None:
+        """Check the health of this node. While it is bad, let others start elections first."""
+        slow_disk = self._slow_disk()
+        no_space = self._no_space()
+        health = _health_of(slow_disk, no_space)
+        if health is self._health:
+            return
+        self._health = health
+        self._replica.raft.set_elections_deferred(health is not NodeHealth.GOOD)
+        if health is NodeHealth.GOOD:
+            log.info("this node can lead again")
+        elif not self._replica.is_only_voter:
+            log.warning("this node should not lead now: %s", slow_disk or no_space)
+
+    def _check_progress(self, now: int) -> None:
+        """Record in the cluster view if this node's disk keeps it from applying committed entries.
+
+        The core's commit index is not enough: a follower learns it only up to the end of its log.
+        """
+        replica = self._replica
+        applied_index = replica.state_machine.applied_index
+        commit_index = max(replica.raft.state.log.committed, self._other_members.commit_index())
+        if applied_index != self._applied_index or applied_index >= commit_index:
+            self._applied_index, self._progressed_at = applied_index, now
+        is_overdue = now - self._progressed_at > STALL_NS
+        reason = (self._slow_disk() or self._no_space()) if is_overdue else ""
+        if reason and not replica.cluster_view.stall_reason:
+            log.warning("this node cannot apply changes, and sends watches elsewhere: %s", reason)
+        replica.cluster_view.stall_reason = reason
+
+    def stop(self) -> None:
+        """Cancel any hash in progress, which releases the old versions that it holds."""
+        self._hasher.cancel()
+
+    # ------------------------------------------------------------------ the leader
+
+    def _start_term(self, now: int) -> None:
+        self._next_transfer_at = now + TRANSFER_NS
+        self._replica.cluster_view.health.clear()
+        self._corruption_monitor.reset(now)
+        self._compactor.reset()
+        self._alarms.reset()
+        self._pending_kinds.clear()
+        self._pending_checks.clear()
+
+    def _transfer_leadership(self, now: int) -> None:
+        """Transfer leadership to a healthier voter, if there is one.
+
+        A transfer helps only if a majority is healthier, since every commit needs one. Otherwise
+        this node remains the leader.
+        """
+        view = self._replica.cluster_view
+        if not view.is_majority_healthier(self._health):
+            self._next_transfer_at = max(self._next_transfer_at, now + CONFIRM_NS)
+        if now < self._next_transfer_at:
+            return
+        candidates = transfer_candidates(view.members(), self._options.node)
+        if candidates and candidates[0].health < self._health:
+            self._next_transfer_at = now + TRANSFER_NS
+            log.warning("node %d is asked to lead instead of this node", candidates[0].id)
+            self._replica.transfer_leadership(candidates[0].id)
+
+    def _run_leader_tasks(self, now: int, state_machine: StateMachine) -> None:
+        self._transfer_leadership(now)
+        members = members_of(state_machine.conf_state)
+        previous_range = self._corruption_monitor.hashed_range
+        report = self._corruption_monitor.tick(now, state_machine, members)
+        if report is not None:
+            self.update_alarms(report, members)
+        if (
+            now - self._checked_at >= CHECK_NS
+            or self._corruption_monitor.hashed_range != previous_range
+        ):
+            self._checked_at = now
+            self._send_health_checks(members)
+        supported = (
+            state_machine.feature_level_max
+            if node == self._options.node
+            else self._other_members.feature_level(node)
+            for node in members
+        )
+        level = next_feature_level(state_machine.feature_level, supported)
+        if level is not None:
+            self._propose(commands.command_change_COMMAND_FEATURE_LEVEL(level=level))
+        if commands.COMMAND_COMPACT not in self._pending_kinds:
+            compacted_revision = self._compactor.next_revision(
+                now, state_machine, is_space_short=bool(self._no_space())
+            )
+            if compacted_revision is not None:
+                self._propose(commands.command_change_COMMAND_COMPACT(revision=compacted_revision))
+        if commands.COMMAND_ALARM not in self._pending_kinds:
+            alarm = self._alarms.next_change(state_machine.alarms, members)
+            if alarm is not None:
+                self._propose(commands.command_change_COMMAND_ALARM(alarm=alarm))
+
+    def _send_health_checks(self, members: AbstractSet[int]) -> None:
+        """Send a health check to all members that have replied to the last one."""
+        hashed_range = self._corruption_monitor.hashed_range
+        local_node = self._options.node
+        self._report_handshake_alarms(members)
+        for node in members - self._pending_checks - {local_node}:
+            self._pending_checks.add(node)
+            self._other_members.check(
+                node, hashed_range, partial(self._on_health_report, self._term, node, hashed_range)
+            )
+        if local_node in members:
+            self._on_health_report(
+                self._term, local_node, hashed_range, self.health_check(hashed_range)
+            )
+
+    def _report_handshake_alarms(self, members: AbstractSet[int]) -> None:
+        """Raise and clear the alarms for duplicate members, other clusters and diverged data."""
+        duplicates = self._other_members.duplicate_members()
+        mismatches = self._other_members.cluster_id_mismatches()
+        diverged = self._other_members.diverged_members()
+        for node in members:
+            self._alarms.report(kv.KV_ALARM_COPY, node, duplicates.get(node, ""))
+            self._alarms.report(kv.KV_ALARM_STRANGER, node, mismatches.get(node, ""))
+            # Clear this alarm only while the node is connected. The directory of a node that is
+            # down may have the only copy of some changes.
+            is_connected = self._other_members.feature_level(node) is not None
+            if node in diverged or node == self._options.node or is_connected:
+                self._alarms.report(kv.KV_ALARM_CONFLICT, node, diverged.get(node, ""))
+
+    def _on_health_report(
+        self, term: int, node: int, hashed_range: HashedRange, report: raft.health_report | None
+    ) -> None:
+        if term != self._term:
+            return
+        self._pending_checks.discard(node)
+        health = self._replica.cluster_view.health
+        if report is None:
+            health.pop(node, None)
+            self._corruption_monitor.record_hash(node, hashed_range, None)
+            return
+        health[node] = _health_of(report.slow_disk, report.no_space)
+        self._corruption_monitor.record_hash(
+            node, hashed_range, HashResult(report.state, report.hash)
+        )
+        self._alarms.report(kv.KV_ALARM_NO_SPACE, node, report.no_space)
+        slow_disk = report.slow_disk and f"node {node}: {report.slow_disk}"
+        self._alarms.report(kv.KV_ALARM_SLOW_DISK, node, slow_disk)
+        # Damage is reported only if no hash was requested.
+        if hashed_range == NO_CONTENT:
+            message = ""
+            if report.state == raft.HASH_NOT_ASKED_DISK_DAMAGED:
+                message = (
+                    f"node {node} has found damaged or missing files on its disk: see its log, "
+                    "check the disk, and restart the node once it has rewritten its data"
+                )
+            self._alarms.report(kv.KV_ALARM_DAMAGED_FILES, node, message)
+
+    def update_alarms(self, report: CorruptionReport, members: AbstractSet[int]) -> None:
+        """Raise and clear alarms according to the last comparison of all members' data."""
+        revision, compacted_revision = report.hashed_range
+        for node in report.behind:
+            log.warning(
+                "the data of node %d was not compared: it is behind, and did not reach revision %d "
+                "in time",
+                node,
+                revision,
+            )
+        if report.differing:
+            nodes = ", ".join(map(str, sorted(report.differing)))
+            log.error("the content of node %s differs at revision %d", nodes, revision)
+        remedy = "replace this node (kvctl member remove, then add), but keep its data directory"
+        if report.differing == report.compared:
+            remedy = "no majority agrees, so any node may be right; save a snapshot of each"
+        for node in report.differing:
+            self._alarms.report(
+                kv.KV_ALARM_CORRUPT,
+                node,
+                f"the data of node {node} differs from the other nodes' between revisions "
+                f"{compacted_revision} and {revision}: {remedy}",
+            )
+        if report.agreed:
+            for node in members:
+                self._alarms.report(kv.KV_ALARM_CORRUPT, node, "")
+
+    def _propose(self, change: commands.command_change) -> None:
+        """Propose a change, unless one of its kind is under way."""
+        kind = change.kind
+        if kind in self._pending_kinds:
+            return
+        self._pending_kinds.add(kind)
+        try:
+            self._replica.proposals.propose_internal(
+                cluster_command(change), lambda: self._pending_kinds.discard(kind)
+            )
+        except RequestError:  # the node is stopping
+            self._pending_kinds.discard(kind)
+
+
+def _health_of(slow_disk: str, no_space: str) -> NodeHealth:
+    if slow_disk:
+        return NodeHealth.SLOW_DISK
+    return NodeHealth.NO_SPACE if no_space else NodeHealth.GOOD
+
+
+class AlarmKeeper:
+    """The reported problems of all nodes, from which alarms are raised and cleared one by one."""
+
+    def __init__(self) -> None:
+        self._messages: dict[tuple[int, int], str] = {}
+
+    def reset(self) -> None:
+        """Forget all reports: this node has become the leader."""
+        self._messages.clear()
+
+    def report(self, kind: int, node: int, message: str) -> None:
+        """Report a problem (KV_ALARM_...) of a node; an empty message reports that it is solved.
+
+        Repeat the report for as long as it is true, because a proposal may fail.
+        """
+        self._messages[kind, node] = message
+
+    def next_change(
+        self, alarms: Iterable[kv.kv_alarm], members: Container[int]
+    ) -> commands.command_alarm | None:
+        """Return the next alarm to raise or clear, or None."""
+        raised_alarms = {(alarm.kind, alarm.node_id) for alarm in alarms}
+        while self._messages:
+            (kind, node), message = self._messages.popitem()
+            is_raised = (kind, node) in raised_alarms
+            if node in members and bool(message) is not is_raised:
+                return commands.command_alarm(
+                    kind=kind,
+                    node_id=node,
+                    raised=bool(message),
+                    message=message[: kv.KV_TEXT_MAX // 4],  # a character has up to 4 bytes
+                )
+        return None
+
+
+def next_feature_level(current_level: int, supported: Iterable[int | None]) -> int | None:
+    """Return the feature level to activate, or None to keep the current one.
+
+    `supported` has the highest level of each member, or None if it is unknown. The level stays
+    until all are known. That includes learners, because they apply the log, too.
+    """
+    common = min((level or 0 for level in supported), default=0)
+    return common if common > current_level else None

@@ -1,0 +1,281 @@
+"""The rules for membership changes: none may cost the cluster its quorum.
+
+A cluster that cannot reach a majority of its voters can change nothing, not even its members. So
+the leader rejects a change unless a majority of the resulting voters is reachable now. It also
+rejects concurrent changes, which Raft forbids, with a clearer message than the core would give.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kvstore._generated import kv, raft
+from kvstore.engine.errors import NodeError
+from kvstore.engine.results import NodeHealth
+from kvstore.mvcc.members import members_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from kvstore.engine.cluster.replica.context import ReplicaContext
+    from kvstore.engine.cluster.replica.options import ReplicaOptions
+    from kvstore.engine.results import MemberView
+
+
+MAX_MISSING_ENTRIES: Final = 1000
+"""Maximum number of entries that a learner may lack when it is promoted.
+
+It will catch up quickly, so it will barely delay commits as a voter.
+"""
+
+_RETRY_AFTER_MS: Final = 100
+
+
+class Membership:
+    """The members as their leader sees them, and the changes that it may make."""
+
+    def __init__(
+        self,
+        members: Sequence[MemberView],
+        infos: Iterable[raft.member_info],
+        *,
+        leader: int,
+        commit_index: int,
+        pending: bool,
+        highest: int = 0,
+    ) -> None:
+        """`infos` are the members' addresses and directory ids in the log.
+
+        `leader` is the id of this node. `pending` is True if a membership change is in progress.
+        `highest` is the highest id that any member is known to have had.
+        """
+        self._members = {member.id: member for member in members}
+        self._infos = {info.node: info for info in infos}
+        self._leader = leader
+        self._commit_index = commit_index
+        self._pending = pending
+        self._highest = max(highest, *self._members, 0)
+
+    def add(self, node: int, address: str) -> raft.conf_change_v2:
+        """Return the change that adds a learner. If `node` is 0, assign a new id.
+
+        Raises `NodeError`: KV_INVALID, KV_NO_QUORUM, and KV_BUSY during another change, or while
+        another learner is silent or behind.
+        """
+        self._reject_second_change()
+        new_node = node or self._highest + 1
+        if new_node in self._members:
+            raise _invalid(f"node {new_node} is already a member")
+        if node and node <= self._highest:
+            raise _invalid(
+                f"id {node} may have been used before, and ids are not reused: use "
+                f"{self._highest + 1}"
+            )
+        for member in self._members.values():
+            if member.address == address:
+                raise _invalid(f"node {member.id} is already at {address}")
+        if len(self._members) >= raft.MEMBERS_MAX:
+            raise _invalid(f"a cluster can have at most {raft.MEMBERS_MAX} members")
+        for member in self._members.values():
+            if not member.voter:
+                self._require_caught_up(
+                    member,
+                    f"; if you no longer need it, remove it (kvctl member remove {member.id})",
+                )
+        self._require_quorum(self._voters())
+        info = raft.member_info(
+            node=new_node, address=address, directory_id=bytes(raft.DIRECTORY_ID_SIZE)
+        )
+        return _change(raft.CONF_CHANGE_ADD_LEARNER_NODE, new_node, info.to_xdr())
+
+    def promote(self, node: int) -> raft.conf_change_v2:
+        """Return the change that promotes a learner to a voter.
+
+        Raises `NodeError`: KV_INVALID, KV_NO_QUORUM, and KV_BUSY during another change, or while
+        the learner is silent or behind.
+        """
+        self._reject_second_change()
+        member = self._member(node)
+        if member.voter:
+            raise _invalid(f"node {node} is already a voter")
+        info = self._require_caught_up(member)
+        self._require_quorum(self._voters())
+        self._require_quorum([*self._voters(), member])
+        return _change(raft.CONF_CHANGE_ADD_NODE, node, info.to_xdr())
+
+    def remove(self, node: int) -> raft.conf_change_v2:
+        """Return the change that removes a member.
+
+        Raises `NodeError`: KV_BUSY, KV_INVALID, KV_NO_QUORUM.
+        """
+        self._reject_second_change()
+        member = self._member(node)
+        voters = self._voters()
+        remaining_voters = [voter for voter in voters if voter.id != node]
+        if member.voter and not remaining_voters:
+            raise _invalid(f"node {node} is the only voter: removing it would destroy the cluster")
+        self._require_quorum(voters)
+        self._require_quorum(remaining_voters)
+        return _change(raft.CONF_CHANGE_REMOVE_NODE, node, context=b"")
+
+    def successor(self, node: int) -> int:
+        """Return the next leader: `node`, or the best of the other voters if `node` is 0.
+
+        Raises `NodeError`: KV_INVALID.
+        """
+        if node:
+            member = self._member(node)
+            if not member.voter:
+                raise _invalid(f"node {node} is a learner, and cannot lead")
+            if not self._is_reachable(member):
+                raise _invalid(f"node {node} at {member.address} cannot be reached")
+            return node
+        candidates = transfer_candidates(self._voters(), self._leader)
+        if not candidates:
+            raise _invalid("no other voter can be reached")
+        return candidates[0].id
+
+    # ------------------------------------------------------------------ rules
+
+    def _reject_second_change(self) -> None:
+        if self._pending:
+            raise NodeError(
+                kv.KV_BUSY,
+                "another membership change is in progress; try again",
+                retry_after_ms=_RETRY_AFTER_MS,
+            )
+
+    def _require_caught_up(self, member: MemberView, hint: str = "") -> raft.member_info:
+        """Return a learner's address and directory id.
+
+        Raises `NodeError` if it is silent or behind.
+        """
+        info = self._infos.get(member.id)
+        # The directory id is all zeros until the node has connected for the first time.
+        if not member.reachable or info is None or not any(info.directory_id):
+            reason = f" (the leader cannot reach it: {member.problem})" if member.problem else ""
+            raise NodeError(
+                kv.KV_BUSY,
+                f"node {member.id} at {member.address} has not connected yet: start it "
+                f"first{reason}{hint}",
+                retry_after_ms=_RETRY_AFTER_MS,
+            )
+        if member.problem:
+            raise NodeError(
+                kv.KV_BUSY,
+                f"the leader cannot reach node {member.id} at {member.address}: "
+                f"{member.problem}{hint}",
+                retry_after_ms=_RETRY_AFTER_MS,
+            )
+        missing_entries = self._commit_index - member.match_index
+        # 1000 entries may be most of a short log, so the learner also needs 90 % of all entries.
+        if missing_entries > min(MAX_MISSING_ENTRIES, self._commit_index // 10):
+            raise NodeError(
+                kv.KV_BUSY,
+                f"node {member.id} has not caught up: it lacks {missing_entries} of "
+                f"{self._commit_index} entries; try again{hint}",
+                retry_after_ms=_RETRY_AFTER_MS,
+            )
+        return info
+
+    def _member(self, node: int) -> MemberView:
+        member = self._members.get(node)
+        if member is None:
+            raise _invalid(f"node {node} is not a member")
+        return member
+
+    def _voters(self) -> list[MemberView]:
+        return [member for member in self._members.values() if member.voter]
+
+    def _is_reachable(self, member: MemberView) -> bool:
+        return member.reachable or member.id == self._leader
+
+    def _require_quorum(self, voters: list[MemberView]) -> None:
+        """Raise `NodeError` unless a majority of `voters` can be reached."""
+        unreachable = [voter for voter in voters if not self._is_reachable(voter)]
+        quorum = len(voters) // 2 + 1
+        if len(voters) - len(unreachable) >= quorum:
+            return
+        addresses = ", ".join(f"node {voter.id} at {voter.address}" for voter in unreachable)
+        raise NodeError(
+            kv.KV_NO_QUORUM,
+            f"this needs {quorum} of {len(voters)} voters, but {addresses} cannot be reached; "
+            "nothing was changed",
+            unreachable=tuple(kv.kv_node(voter.id, voter.address) for voter in unreachable),
+        )
+
+
+def transfer_candidates(members: Iterable[MemberView], leader: int) -> list[MemberView]:
+    """Return the voters that can lead instead of `leader`, those with the most entries first.
+
+    If some are healthier than others, return only the healthiest.
+    """
+    candidates = [
+        member for member in members if member.voter and member.reachable and member.id != leader
+    ]
+    best = min((member.health for member in candidates), default=NodeHealth.GOOD)
+    return sorted(
+        (member for member in candidates if member.health is best),
+        key=lambda member: (-member.match_index, member.id),
+    )
+
+
+def _change(kind: int, node: int, context: bytes) -> raft.conf_change_v2:
+    single = raft.conf_change_single(type=kind, node=node)
+    return raft.conf_change_v2(transition=raft.TRANSITION_AUTO, changes=(single,), context=context)
+
+
+def _invalid(message: str) -> NodeError:
+    return NodeError(kv.KV_INVALID, message)
+
+
+REMOVED_REASON: Final = "it was removed from its cluster"
+"""Reason for the failure of a node that is no longer a member."""
+
+
+class LocalMembership:
+    """This node's own membership. If the node is removed, it stops permanently.
+
+    A node with the same id but another data directory is another member.
+    """
+
+    def __init__(self, options: ReplicaOptions, replica: ReplicaContext) -> None:
+        self._node, self._directory_id = options.node, options.directory_id
+        self._replica = replica
+        self._was_member = False
+        self.removed = False
+        """True if this node was removed from its cluster, and has stopped permanently."""
+
+    def compare(self, peer_membership: raft.membership) -> None:
+        """Compare another member's configuration with this node's. Stop if this node was removed.
+
+        The other configuration counts only if it is newer than the applied log. A new node that is
+        not in it may simply not have been added there yet. But ids are assigned in order, so if the
+        other member knows this id or a higher one, this node was removed.
+        """
+        if (
+            peer_membership.index > self._replica.state_machine.applied_index
+            and self._node not in members_of(peer_membership.members)
+            and (
+                self._is_member() or any(info.node >= self._node for info in peer_membership.infos)
+            )
+        ):
+            self._leave()
+
+    def before_change(self) -> None:
+        """Record whether this node is a member before a membership change is applied."""
+        self._was_member = self._is_member()
+
+    def after_change(self) -> None:
+        """Stop if the change has removed this node."""
+        if self._was_member and self._node not in self._replica.state_machine.members:
+            self._leave()
+
+    def _is_member(self) -> bool:
+        """Return True if this node, with this data directory, is a member as of the applied log."""
+        info = self._replica.state_machine.members.get(self._node)
+        return info is not None and info.directory_id == self._directory_id
+
+    def _leave(self) -> None:
+        self.removed = True
+        self._replica.fail(REMOVED_REASON)

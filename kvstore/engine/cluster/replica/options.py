@@ -1,0 +1,88 @@
+"""The options of a replica, and the features of this release."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from kvstore._generated import command as commands
+from kvstore.mvcc import log_commands
+from kvstore.mvcc.state_machine import StateMachine
+from kvstore.raft.election import ELECTION_TICKS, HEARTBEAT_TICKS
+from kvstore.raft.state import RaftOptions
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from kvstore._generated import raft
+
+
+MAX_INFLIGHT_BYTES: Final = 4 << 20
+"""Maximum bytes of entries in flight to a follower.
+
+The limit for unsent bytes in `peers.connection` is derived from it, so that the transport
+never drops them.
+"""
+
+
+class ReplicaOptions(RaftOptions, frozen=True, kw_only=True):
+    """The options of a replica and of its Raft core. Times are in nanoseconds, sizes in bytes."""
+
+    directory_id: bytes = b""
+    """Id of the data directory. A node with the same id but another directory is another member."""
+    tick_ns: int = 50_000_000
+    max_batch: int = 1024
+    """Maximum number of changes that are proposed at once."""
+    max_batch_bytes: int = 8 << 20
+    max_entry_bytes: int = 5 << 20
+    """Maximum data of one entry, which must fit into a segment of the log."""
+    max_in_log: int = 16384
+    """Maximum number of changes that wait in the log to be committed and applied."""
+    max_log_bytes: int = 256 << 20
+    """Log size above which new entries are ignored if many are still waiting to be applied."""
+    apply_slice_ns: int = 5_000_000
+    """Time slice for applying entries before yielding. At least one entry is always applied."""
+
+    # The core's options.
+    election_ticks: int = ELECTION_TICKS
+    heartbeat_ticks: int = HEARTBEAT_TICKS
+    max_message_size: int = 1 << 20
+    max_committed_size: int = 16 << 20
+    max_uncommitted_size: int = 64 << 20
+    max_inflight: int = 64
+    max_inflight_bytes: int = MAX_INFLIGHT_BYTES
+    pre_vote: bool = True
+    check_quorum: bool = True
+    async_storage_writes: bool = True
+    forward_proposals: bool = False
+    step_down_on_removal: bool = True
+    tell_committed: bool = True
+
+    @property
+    def election_ns(self) -> int:
+        """The election timeout. A member that is silent for that long counts as unreachable."""
+        return self.election_ticks * self.tick_ns
+
+
+@dataclass(frozen=True, slots=True)
+class SoftwareRelease:
+    """A release's rules for reading, writing and applying log entries.
+
+    During an upgrade, old and new releases run in one cluster. All of them write entries at the
+    cluster's feature level, which rises once all members support the next one. Tests define a later
+    release to test upgrades.
+
+    `encodings` has the command version and the encoder of log entries for each feature level, from
+    1 on. `level_needed` returns the lowest feature level at which a change is allowed; None allows
+    all changes at any level.
+    """
+
+    state_machine: type[StateMachine] = StateMachine
+    encodings: Sequence[tuple[int, Callable[[commands.command], bytes]]] = (
+        (commands.COMMAND_VERSION, commands.command.to_xdr),
+    )
+    decode: Callable[[raft.entry], commands.command | None] = log_commands.decode
+    level_needed: Callable[[commands.command_change], int] | None = None
+
+
+THIS_RELEASE: Final = SoftwareRelease()

@@ -1,0 +1,577 @@
+"""Permission for reads: by a round of heartbeats, by the lease, or from the local state.
+
+Linearizable reads wait for a read index (Raft dissertation, section 6.4):
+
+    read ──► pending ──► round, which requests one index ──► index known ──► applied ──► permitted
+                ▲                │ leader changed
+                └────────────────┘
+
+Only one round is in flight at a time. So the more reads there are, the more of them share a round.
+If no response comes in time, the node retries the request. It still accepts a response to the first
+one, because the members may be so busy that every response is late.
+
+The leader's lease permits reads without contacting other nodes. A voter that has responded to a
+heartbeat votes for no other node for an election timeout, less one tick because of rounding. So
+after a quorum has responded, no other leader can exist for that long, counted from just before the
+heartbeats were sent. This assumes that no clock runs much faster than another, hence the margin. A
+transfer of leadership ends the lease.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from heapq import heappop, heappush
+from itertools import count
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvstore._generated import kv
+from kvstore.engine.cluster.replica.waiter import Waiter, find_expired
+from kvstore.engine.errors import disconnect_error, stale_error, stalled_error
+from kvstore.engine.results import ReadIndexResult
+from kvstore.raft.state import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from kvstore.engine.cluster.replica.cluster_view import ClusterView
+    from kvstore.engine.cluster.replica.context import ReplicaContext
+    from kvstore.engine.cluster.replica.interfaces import ReadWaiter, ReplicaInterfaces
+    from kvstore.engine.cluster.replica.options import ReplicaOptions
+    from kvstore.engine.errors import NodeError
+    from kvstore.raft.state import ReadState
+
+
+_MARGIN_DIVISOR: Final = 10
+"""The lease is shortened by one tenth, because clocks drift apart."""
+
+
+_RETRY_TICKS: Final = 4
+"""Ticks after which the node requests an index again, because its messages may be lost."""
+
+
+_AGE_TICKS: Final = 2
+"""Ticks after which a round confirms again that the state in shared memory is current.
+
+This happens only while other processes make serializable reads.
+"""
+
+
+_MAX_AT_ONCE: Final = 64
+"""Maximum number of reads to permit before heartbeats and other calls get a turn."""
+
+
+_RUN_ID_BYTES: Final = 16
+"""Length of the random id that distinguishes this run's read contexts from earlier runs'."""
+
+
+_MS: Final = 1_000_000
+
+
+_NEWEST: Final = ReadIndexResult(age_ms=0)
+"""The permission to read the newest state."""
+
+
+class ReadCoordinator:
+    """The reads of this node. Times are in nanoseconds of the boot clock."""
+
+    def __init__(
+        self,
+        options: ReplicaOptions,
+        interfaces: ReplicaInterfaces,
+        replica: ReplicaContext,
+        cluster_view: ClusterView,
+    ) -> None:
+        run_id = bytes(interfaces.random_below(256) for _ in range(_RUN_ID_BYTES))
+        self._node = options.node
+        self._cache = interfaces.cache
+        self.lease = ReadLease(
+            options.election_ticks, options.tick_ns, interfaces.cache.publish_lease
+        )
+        self.reads = ReadIndexQueue(options.node.to_bytes(8, "big") + run_id)
+        self._clock = interfaces.clock
+        self._scheduler = interfaces.scheduler
+        self._is_responding = False
+        self._replica = replica
+        self._view = cluster_view
+        self._published_fresh_at: int | None = None
+        """The value of `reads.fresh_at` last published to the shared memory."""
+        self._renew_age_ns = _AGE_TICKS * options.tick_ns
+        self._retry_ns = _RETRY_TICKS * options.tick_ns
+        self.needs_heartbeats = False
+        """True if `start_round` is due: reads are waiting, or the lease is about to expire."""
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no reads are waiting."""
+        return not self.reads
+
+    # ------------------------------------------------------------------ requests
+
+    def permit_now(self, consistency: int, max_age_ms: int = 0) -> ReadIndexResult | None:
+        """Permit a read that needs no other node; return None if it has to wait."""
+        if (
+            consistency == kv.KV_LINEARIZABLE
+            and len(self._replica.state_machine.conf_state.voters) > 1
+        ):
+            return None  # the usual case: this takes a round
+        if self._replica.stopped:
+            return None
+        if consistency == kv.KV_SERIALIZABLE:
+            if self._replica.applier.loading:
+                return None  # the store of a new member is still empty
+            age_ms = self._age_ms()
+            return ReadIndexResult(age_ms) if not max_age_ms or age_ms <= max_age_ms else None
+        if self._is_confirmed_leader(consistency):
+            state_machine, core = self._replica.state_machine, self._replica.raft
+            # Clients may already know of changes that are committed but not applied here.
+            return _NEWEST if state_machine.applied_index >= core.state.log.committed else None
+        return None
+
+    def permit_later(
+        self,
+        consistency: int,
+        max_age_ms: int,
+        deadline: int,
+        callback: Callable[[ReadIndexResult | NodeError], None],
+        call: ReadWaiter | None = None,
+    ) -> Read:
+        """Permit a read later, unless the caller of `call` disconnects first.
+
+        Errors: KV_NO_QUORUM, KV_DEADLINE, KV_STALE if the state is older than `max_age_ms`,
+        KV_UNAVAILABLE, KV_FAILED.
+        """
+        self._replica.check_serving()
+        serializable = consistency == kv.KV_SERIALIZABLE
+        # Without a maximum age, a serializable read has to wait only while a snapshot is loaded. It
+        # then gets the newest state, like other reads.
+        read = Read(deadline, callback, (max_age_ms or None) if serializable else None, call)
+        if self._view.is_leaderless(self._clock.now()):
+            raise self._timeout_error(read)
+        if consistency == kv.KV_LEASE and self._is_confirmed_leader(consistency):
+            self.reads.await_index(
+                [read], self._replica.raft.state.log.committed, self._clock.now()
+            )
+        else:
+            self.reads.pending.append(read)
+            self.needs_heartbeats = True
+        self._replica.on_call_added()
+        return read
+
+    def record_read(self, namespace: bytes, key: bytes, item: kv.kv_item | None) -> None:
+        """Record that a key was read and found to be `item`; frequently read keys are cached."""
+        replica = self._replica
+        if not replica.stopped:
+            is_settled = replica.state_machine.applied_index >= replica.raft.state.log.committed
+            self._cache.record_read(namespace, key, item, is_settled=is_settled)
+
+    def _is_confirmed_leader(self, consistency: int) -> bool:
+        """Return True if this node knows, without a round, that it is the only leader."""
+        replica = self._replica
+        state = replica.raft.state
+        if state.role is not Role.LEADER:
+            return False
+        applied_term = replica.state_machine.applied_term
+        if replica.is_only_voter and applied_term == state.term:
+            return True
+        if consistency != kv.KV_LEASE:
+            return False
+        now = self._clock.now()
+        if not self.lease.is_valid(now, state.term, applied_term):
+            return False
+        if self.lease.should_renew(now) and not self.needs_heartbeats:
+            # Renew the lease early, so that no read has to wait for that.
+            self.needs_heartbeats = True
+            replica.wake()
+        return True
+
+    def _age_ms(self) -> int:
+        """Return an upper bound for the age of this node's state."""
+        replica = self._replica
+        if (
+            replica.is_leader
+            and replica.is_only_voter
+            and replica.state_machine.applied_term == replica.raft.state.term
+        ):
+            return 0
+        fresh_at = self.reads.fresh_at
+        if fresh_at is None:
+            return kv.KV_AGE_UNKNOWN
+        return min((self._clock.now() - fresh_at) // _MS + 1, kv.KV_AGE_UNKNOWN - 1)
+
+    # ------------------------------------------------------------------ rounds
+
+    def start_round(self) -> None:
+        """Request a read index for all pending reads, unless a round is in flight.
+
+        Without reads, this only renews the lease.
+        """
+        core = self._replica.raft
+        if self.reads.round is not None or not core.state.lead:
+            return
+        self.needs_heartbeats = False
+        led_term = core.state.term if self._replica.is_leader else 0
+        self._replica.was_single_call = len(self.reads.pending) == 1
+        # The lease counts from this time, so read the clock before anything is sent.
+        context = self.reads.start_round(self._clock.now(), led_term, self.lease.epoch)
+        core.read_index(context)
+
+    def on_read_states(self, read_states: Sequence[ReadState]) -> None:
+        """Process the core's read indexes, and renew the lease."""
+        replica = self._replica
+        for state in read_states:
+            finished_round = self.reads.on_read_index(state.context, state.index)
+            if (
+                finished_round is not None
+                and replica.is_leader
+                and finished_round.led_term == replica.raft.state.term
+            ):
+                self.lease.renew(
+                    finished_round.sent_at, finished_round.lease_epoch, finished_round.led_term
+                )
+        self.on_applied()
+        if self.reads.pending:
+            replica.wake()
+
+    def on_applied(self) -> None:
+        """Permit the reads whose read index is applied now, and publish the lease.
+
+        You can skip this if the lease is published and `reads.awaiting_apply` is empty.
+        """
+        replica = self._replica
+        state = replica.raft.state
+        if self.lease.expires_at and state.role is Role.LEADER:
+            self.lease.publish(state.term, replica.state_machine.applied_term)
+        if not self.reads.awaiting_apply:
+            return
+        ready = self.reads.on_applied(replica.state_machine.applied_index)
+        fresh_at = self.reads.fresh_at
+        if fresh_at is not None and fresh_at != self._published_fresh_at:
+            self._published_fresh_at = fresh_at
+            self._cache.publish_fresh_time(fresh_at)
+        if ready:
+            self._respond(ready)
+
+    def _respond(self, ready: Sequence[tuple[list[Read], int]]) -> None:
+        now = self._clock.now()
+        for reads, sent_at in ready:
+            age_ms = (now - sent_at) // _MS + 1
+            for read in reads:
+                if read.max_age_ms is None:
+                    read.respond(_NEWEST)
+                elif age_ms <= read.max_age_ms:
+                    read.respond(ReadIndexResult(age_ms))
+                else:
+                    read.respond(_stale_error(age_ms))
+        if self.reads.permitted and not self._is_responding:
+            self._is_responding = True
+            self._scheduler.call_soon(self._respond_to_more)
+
+    def _respond_to_more(self) -> None:
+        self._is_responding = False
+        if self.reads.permitted:
+            self._respond((self.reads.take_permitted(),))
+
+    def on_leader_changed(self) -> None:
+        """Give up the lease, and request read indexes from the new leader."""
+        self.lease.withdraw()
+        self.reads.give_up_round()
+        self.needs_heartbeats = bool(self.reads.pending)
+
+    def tick(self) -> None:
+        """Retry an overdue round, and start one if reads or shared-memory readers need it."""
+        now = self._clock.now()
+        core = self._replica.raft
+        if core.state.lead and (context := self.reads.retry_round(now, now - self._retry_ns)):
+            core.read_index(context)
+        if self.reads.pending or self._is_renewal_due(now):
+            self.needs_heartbeats = True
+            self._replica.wake()
+
+    def _is_renewal_due(self, now: int) -> bool:
+        """Return True if shared-memory readers use a lease or an age that is about to expire."""
+        cache = self._cache
+        if cache.lease_wanted and self._replica.is_leader and self.lease.should_renew(now):
+            return True
+        fresh_at = self.reads.fresh_at
+        return cache.age_wanted and (fresh_at is None or now - fresh_at > self._renew_age_ns)
+
+    # ------------------------------------------------------------------ errors
+
+    def reject_expired(self, now: int) -> None:
+        """Reject reads whose deadline has passed or whose caller has disconnected.
+
+        If there has been no leader for too long, or this node has stalled, reject all reads.
+        """
+        if self._view.stall_reason:
+            self.reject_all(stalled_error(self._node, self._view.stall_reason))
+        expired_reads = (
+            list(self.reads) if self._view.is_leaderless(now) else self.reads.take_expired(now)
+        )
+        for read in expired_reads:
+            read.respond(self._timeout_error(read))
+        cancelled_reads = self.reads.take_cancelled()
+        for read in cancelled_reads:
+            read.respond(disconnect_error())
+        if expired_reads or cancelled_reads:
+            self.reads.drop_finished()
+
+    def _timeout_error(self, read: Read) -> NodeError:
+        if read.max_age_ms is not None:
+            return _stale_error(self._age_ms())
+        return self._view.timeout_error(
+            "the read waited", executed=kv.KV_EXECUTED_NO, is_change=False
+        )
+
+    def reject_all(self, error: NodeError) -> None:
+        """Reject all waiting reads."""
+        for read in list(self.reads):
+            read.respond(error)
+        self.reads.drop_finished()
+
+
+def _stale_error(age_ms: int) -> NodeError:
+    age = "unknown" if age_ms == kv.KV_AGE_UNKNOWN else f"{age_ms} ms"
+    return stale_error(f"this node's state is too old: its age is {age}")
+
+
+class Read(Waiter[ReadIndexResult]):
+    """A read that waits for permission. `max_age_ms` is None if it must see the newest state.
+
+    `call.cancelled` is polled. Most reads wait for less than a millisecond, so a callback for
+    disconnections would cost more.
+    """
+
+    max_age_ms: int | None
+    call: ReadWaiter | None = None
+
+
+class ReadIndexRound(NamedTuple):
+    """A requested read index, and the reads that wait for it.
+
+    `context` identifies the first request. `sent_at` is a time just before it was sent, and
+    `requested_at` the time of the last request. `led_term` is the term in which this node was the
+    leader, or 0 if it sent the request to another leader. `lease_epoch` is the epoch of the read
+    lease at that time.
+    """
+
+    context: bytes
+    sent_at: int
+    requested_at: int
+    led_term: int
+    lease_epoch: int
+    reads: list[Read]
+
+
+class ReadIndexQueue:
+    """All waiting reads. Times are in nanoseconds of the boot clock."""
+
+    def __init__(self, run_id: bytes) -> None:
+        """`run_id` is unique to this run of this node. All contexts begin with it."""
+        self._run_id = run_id
+        self._serial_numbers = count(1)
+        self.pending: list[Read] = []
+        """Reads that wait for a round to begin."""
+        self.rounds = 0
+        """The number of rounds that have begun."""
+        self.round: ReadIndexRound | None = None
+        """The current round, until its read index is known."""
+        self.awaiting_apply: list[tuple[int, int, int, list[Read]]] = []
+        """Reads whose read index is known, but not applied yet.
+
+        A heap of read index, serial number, start time of the round, and its reads.
+        """
+        self.permitted: deque[tuple[list[Read], int]] = deque()
+        """Reads whose index is applied, but whose responses are deferred to let other work run."""
+        self._indexed_count = 0
+        """The number of reads in `awaiting_apply` and `permitted`."""
+        self.fresh_at: int | None = None
+        """The last time at which the applied state was known to be current, or None."""
+
+    def __iter__(self) -> Iterator[Read]:
+        yield from self.pending
+        if self.round is not None:
+            yield from self.round.reads
+        for _, _, _, reads in self.awaiting_apply:
+            yield from reads
+        for reads, _ in self.permitted:
+            yield from reads
+
+    def __len__(self) -> int:
+        in_round = 0 if self.round is None else len(self.round.reads)
+        return len(self.pending) + in_round + self._indexed_count
+
+    def await_index(self, reads: list[Read], index: int, now: int) -> None:
+        """Let reads wait until `index`, the commit index at time `now`, is applied."""
+        heappush(self.awaiting_apply, (index, next(self._serial_numbers), now, reads))
+        self._indexed_count += len(reads)
+
+    def start_round(self, now: int, led_term: int, lease_epoch: int) -> bytes:
+        """Start a round for all waiting reads; return its unique context.
+
+        A round without reads only renews the lease.
+        """
+        context = self._context()
+        self.rounds += 1
+        reads, self.pending = self.pending, []
+        self.round = ReadIndexRound(context, now, now, led_term, lease_epoch, reads)
+        return context
+
+    def _context(self) -> bytes:
+        return self._run_id + next(self._serial_numbers).to_bytes(8, "big")
+
+    def retry_round(self, now: int, requested_before: int) -> bytes:
+        """Return a new context for the current round, or b"" if no retry is due."""
+        if self.round is None or self.round.requested_at >= requested_before:
+            return b""
+        self.round = self.round._replace(requested_at=now)
+        return self._context()
+
+    def on_read_index(self, context: bytes, index: int) -> ReadIndexRound | None:
+        """Record a read index; return its round, or None if the round was abandoned."""
+        finished_round = self.round
+        # Contexts increase, so the first one of this round and all later ones belong to it.
+        if (
+            finished_round is None
+            or context < finished_round.context
+            or not context.startswith(self._run_id)
+        ):
+            return None
+        self.round = None
+        self.await_index(finished_round.reads, index, finished_round.sent_at)
+        return finished_round
+
+    def give_up_round(self) -> None:
+        """Abandon the current round, and requeue its reads."""
+        if self.round is not None:
+            self.pending = [read for read in self.round.reads if read.callback is not None] + [
+                *self.pending
+            ]
+            self.round = None
+
+    def on_applied(self, index: int) -> list[tuple[list[Read], int]]:
+        """Return the reads whose index is at most `index`, with the start times of their rounds.
+
+        If a round has many reads, return the first one of each connection, and move the others to
+        `permitted`.
+        """
+        heap = self.awaiting_apply
+        ready: list[tuple[list[Read], int]] = []
+        while heap and heap[0][0] <= index:  # the lowest read index
+            _, _, sent_at, reads = heappop(heap)
+            if len(reads) > _MAX_AT_ONCE:
+                reads, later_reads = _split_by_connection(reads)
+                if later_reads:
+                    self.permitted.append((later_reads, sent_at))
+            self._indexed_count -= len(reads)
+            if self.fresh_at is None or sent_at > self.fresh_at:
+                self.fresh_at = sent_at
+            if reads:
+                ready.append((reads, sent_at))
+        return ready
+
+    def take_permitted(self) -> tuple[list[Read], int]:
+        """Remove and return some of the `permitted` reads."""
+        reads, sent_at = self.permitted.popleft()
+        if len(reads) > _MAX_AT_ONCE:
+            self.permitted.appendleft((reads[_MAX_AT_ONCE:], sent_at))
+            reads = reads[:_MAX_AT_ONCE]
+        self._indexed_count -= len(reads)
+        return reads, sent_at
+
+    def take_expired(self, now: int) -> list[Read]:
+        """Return the reads whose deadline has passed. The caller must respond to them."""
+        return find_expired(self, now)
+
+    def take_cancelled(self) -> list[Read]:
+        """Return the reads whose clients have disconnected. The caller must respond to them."""
+        return [
+            read
+            for read in self
+            if read.callback is not None and read.call is not None and read.call.cancelled()
+        ]
+
+    def drop_finished(self) -> None:
+        """Remove the reads that got a response."""
+        self.pending = [read for read in self.pending if read.callback is not None]
+        if self.round is not None:
+            self.round.reads[:] = [read for read in self.round.reads if read.callback is not None]
+        for _, _, _, reads in self.awaiting_apply:
+            reads[:] = [read for read in reads if read.callback is not None]
+        for reads, _ in self.permitted:
+            reads[:] = [read for read in reads if read.callback is not None]
+        self._indexed_count = sum(len(reads) for _, _, _, reads in self.awaiting_apply)
+        self._indexed_count += sum(len(reads) for reads, _ in self.permitted)
+
+
+def _split_by_connection(reads: list[Read]) -> tuple[list[Read], list[Read]]:
+    """Return the first read of each connection, and the others."""
+    first_reads: dict[object, Read] = {}
+    later_reads = []
+    for read in reads:
+        peer = None if read.call is None else read.call.peer
+        if first_reads.setdefault(peer, read) is not read:
+            later_reads.append(read)
+    return list(first_reads.values()), later_reads
+
+
+class ReadLease:
+    """The leader's lease, which permits reads without a round. Times are boot-clock nanoseconds."""
+
+    def __init__(self, election_ticks: int, tick_ns: int, publish: Callable[[int], None]) -> None:
+        """Call `publish` with the time until which other processes may use the lease, or 0."""
+        self._publish = publish
+        self.published_expiry = 0
+        """The lease expiry last published to other processes, or 0."""
+        max_length = (election_ticks - 1) * tick_ns
+        self._length = max_length - max_length // _MARGIN_DIVISOR
+        self.expires_at = 0
+        self._term = 0
+        self._suspended_term = 0
+        self.epoch = 0
+        """Increases when the lease ends. A round of an earlier epoch does not renew it."""
+
+    def renew(self, sent_at: int, epoch: int, term: int) -> None:
+        """Extend the lease. A quorum has responded to a round that was sent after `sent_at`.
+
+        `epoch` is the lease's epoch at that time, `term` the term in which this node leads.
+        """
+        if epoch == self.epoch:
+            self.expires_at = max(self.expires_at, sent_at + self._length)
+            self._term = term
+
+    def withdraw(self) -> None:
+        """End the lease: this node has lost leadership, or the membership has changed."""
+        self.expires_at = 0
+        self.epoch += 1
+        if self.published_expiry:
+            self.published_expiry = 0
+            self._publish(0)
+
+    def suspend(self, term: int) -> None:
+        """End the lease until the next term: another node was asked to start an election."""
+        self.withdraw()
+        self._suspended_term = term
+
+    def is_valid(self, now: int, term: int, applied_term: int) -> bool:
+        """Return True if reads may be served at `now`.
+
+        `term` is the term in which this node leads, `applied_term` that of the newest applied
+        entry. Until they are equal, changes of earlier leaders may be missing.
+        """
+        return now < self.expires_at and self._term == term == applied_term != self._suspended_term
+
+    def publish(self, term: int, applied_term: int) -> None:
+        """Let other processes read under the lease if the conditions of `is_valid` hold.
+
+        Before this, all entries known to be committed must be applied, or their keys invalidated in
+        the shared memory.
+        """
+        is_allowed = self._term == term == applied_term != self._suspended_term
+        deadline = self.expires_at if is_allowed else 0
+        if deadline != self.published_expiry:
+            self.published_expiry = deadline
+            self._publish(deadline)
+
+    def should_renew(self, now: int) -> bool:
+        """Return True if more than half of the lease has passed, so that it should be renewed."""
+        return now + self._length // 2 > self.expires_at

@@ -1,0 +1,644 @@
+"""One member of the cluster: consensus core, state machine, and the calls that wait for them.
+
+It has no event loop, thread, clock or randomness of its own. `interfaces` injects those, as well
+as the disk, the network, and `cache`, the hot keys in shared memory that local clients read.
+
+    propose ──► ProposalQueue ────┐                       ┌─► Commit
+                                  ▼                       │
+    messages ──────────────────► Raft ──► StateMachine ───┤
+                                  ▲                       │
+    read ─────► ReadCoordinator ──┘                       └─► ReadIndexResult
+
+`Replica.run` works in rounds. A round passes the waiting calls to the core, and then writes, sends
+and applies what the core has ready. Work that no caller is waiting for is postponed and batched.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from kvstore._generated import kv, raft
+from kvstore.engine.cluster.replica.applier import Applier
+from kvstore.engine.cluster.replica.cluster_view import ClusterView
+from kvstore.engine.cluster.replica.first_election import FirstElection
+from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError
+from kvstore.engine.cluster.replica.leadership_messages import LeadershipLog
+from kvstore.engine.cluster.replica.membership import LocalMembership
+from kvstore.engine.cluster.replica.options import THIS_RELEASE
+from kvstore.engine.cluster.replica.process_ready import finish_append, process_ready
+from kvstore.engine.cluster.replica.proposals import ProposalQueue
+from kvstore.engine.cluster.replica.reads import ReadCoordinator
+from kvstore.engine.cluster.replica.watch_polls import WatchPolls
+from kvstore.engine.errors import node_failed_error, stopping_error
+from kvstore.mvcc.history import pack_timestamp
+from kvstore.mvcc.log_commands import UnknownCommandError
+from kvstore.mvcc.members import members_of
+from kvstore.raft.configuration import conf_change_of
+from kvstore.raft.core import Raft
+from kvstore.raft.errors import (
+    LogConflictError,
+    LogDamagedError,
+    MalformedMessageError,
+    ProposalDroppedError,
+    UnknownPeerError,
+)
+from kvstore.raft.state import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from kvstore.engine.cluster.replica.interfaces import ReplicaInterfaces
+    from kvstore.engine.cluster.replica.options import ReplicaOptions, SoftwareRelease
+    from kvstore.mvcc.command_results import RequestError
+    from kvstore.mvcc.state_machine import StateMachine
+    from kvstore.raft.log import Log
+    from kvstore.raft.ready import Append, Ready, SoftState
+    from kvstore.raft.state import ReadState
+
+log = logging.getLogger(__name__)
+
+_ELECTION_MESSAGES: Final = frozenset(
+    {raft.MESSAGE_VOTE, raft.MESSAGE_PRE_VOTE, raft.MESSAGE_TIMEOUT_NOW}
+)
+_COLLECT_NS: Final = 2_000_000
+"""Time budget per tick for removing compacted versions."""
+_COLLECT_STEPS: Final = 100
+"""Number of compacted versions to remove before the clock is checked again."""
+
+
+def _ignore(_error: Exception | None) -> None:
+    """Ignore the result of a write that only updates the commit index; nothing waits for it."""
+
+
+class Replica:
+    """One member of the cluster. Use it from one thread; no call blocks.
+
+    Pass changes to `proposals`, and reads to `read_coordinator`. To find out about members and the
+    leader, use `cluster_view`, `local_membership` and `raft`. Implements `context.ReplicaContext`
+    for these parts, and `process_ready.ReadyHandler`.
+
+    Deadlines are on the clock of `interfaces`. A call that is rejected at once raises `NodeError`,
+    and `callback` is never called. Otherwise `callback` is called once, after the call has
+    returned, with the result or a `NodeError`. Call `cancel` on the returned object if the client
+    disconnects.
+    """
+
+    def __init__(
+        self,
+        options: ReplicaOptions,
+        interfaces: ReplicaInterfaces,
+        state_machine: StateMachine,
+        raft_log: Log,
+        hard_state: raft.hard_state,
+        *,
+        fresh: bool,
+        led_term: int = 0,
+        on_ready: Callable[[], None],
+        on_failure: Callable[[str], None],
+        release: SoftwareRelease = THIS_RELEASE,
+    ) -> None:
+        """Resume from the data on disk. Call `start` next.
+
+        `state_machine` is restored from the newest snapshot, or empty. Later entries of the log are
+        applied step by step. `fresh` is True for a new log: this node cannot have voted or
+        confirmed a lease before, so it need not wait before it votes. `led_term` is the newest term
+        in which this node was the leader.
+
+        `on_ready` is called once, when all entries known to be committed are applied. If this node
+        is the only voter, it must also be the leader. `on_failure` is called at most once, with the
+        reason, when the replica cannot continue.
+        """
+        self._node = options.node
+        self._interfaces = interfaces
+        self._on_ready: Callable[[], None] | None = on_ready
+        self._on_failure = on_failure
+        self._failure_reason = ""
+        self._is_stopping = False
+        self.stopped = False
+        """True once the replica ignores all events."""
+        self.state_machine = state_machine
+        """The state machine. A received snapshot replaces it."""
+        was_leader = hard_state.term > 0 and led_term == hard_state.term
+        self._leadership_log = LeadershipLog(options.node, interfaces.clock)
+        self.raft = core = Raft(
+            replace(options, applied=state_machine.applied_index, was_leader=was_leader),
+            raft_log,
+            hard_state=hard_state,
+            members=state_machine.conf_state,
+            random_below=interfaces.random_below,
+            first_entry_data=lambda: pack_timestamp(interfaces.unix_ns()),
+            sink=self._leadership_log.on_event,
+        )
+        # The commit index at startup, and the last entry whose cached keys were invalidated.
+        self._start_commit = self._invalidated_index = core.state.log.committed
+        # The term last published to shared memory.
+        self._published_term = core.state.term
+        self.first_election = FirstElection(
+            options,
+            interfaces.clock,
+            core,
+            state_machine,
+            fresh=fresh,
+            led_term=led_term if was_leader else 0,
+        )
+        self._tick_ns = options.tick_ns
+        self._max_log_bytes = options.max_log_bytes
+        self._ticked_at = interfaces.clock.now()
+
+        self._round_queued = self._is_running = self._apply_queued = self._flush_queued = False
+        # The commit index when postponed work was last done.
+        self._commit_at_last_flush = 0
+        # True while entries are committed in quick succession, so that work is postponed.
+        self._is_busy = False
+        self.writing = 0
+        """Number of appends that are being written to disk."""
+        self.was_single_call = False
+        """True if the last round served a single call, so the next one probably will, too."""
+        self.applier = Applier(options, interfaces)
+        self.cluster_view = ClusterView(options, interfaces, self)
+        self.local_membership = LocalMembership(options, self)
+        self.proposals = ProposalQueue(options, interfaces, self, self.cluster_view, release)
+        self.read_coordinator = ReadCoordinator(options, interfaces, self, self.cluster_view)
+        self._polls = WatchPolls(state_machine, interfaces)
+
+    # ------------------------------------------------------------------ calls
+
+    def transfer_leadership(self, to: int) -> None:
+        """Start transferring leadership to a voter. `leader` shows when that has succeeded."""
+        self.check_serving()
+        self.read_coordinator.lease.suspend(self.term)
+        self.raft.transfer_leadership(to)
+        self.wake()
+
+    def watch_policy(self, on_policy: Callable[[kv.kv_item], object]) -> None:
+        """Call `on_policy` with the access policy, if there is one, and with each later one."""
+        store = self.state_machine.store
+        store.on_policy = on_policy
+        if store.policy is not None:
+            on_policy(store.policy)
+
+    def start_watch(
+        self,
+        watch: kv.kv_watch_args,
+        position: kv.kv_watch_position,
+        callback: Callable[[kv.kv_watch_ok | RequestError], None],
+    ) -> Callable[[], None]:
+        """Start a long poll, and return the function that ends it. See `Engine.start_watch`."""
+        self.check_serving()
+        return self._polls.start(watch, position, callback)
+
+    def stop(self) -> None:
+        """Stop accepting calls. Changes in flight continue."""
+        self._is_stopping = True
+        self._polls.reject_all(stopping_error())
+        self.read_coordinator.reject_all(stopping_error())
+
+    def abort_changes(self) -> None:
+        """Reject the changes in flight."""
+        self.proposals.reject_all(stopping_error(), stopping_error(executed=kv.KV_EXECUTED_UNKNOWN))
+
+    def close(self) -> None:
+        """Ignore all further events, because the interfaces are about to be closed."""
+        self.read_coordinator.lease.withdraw()
+        self.stopped = True
+
+    def check_serving(self) -> None:
+        """Raise `NodeError` if this node is no longer accepting calls."""
+        if self.stopped or self._is_stopping:
+            raise (
+                node_failed_error(self._failure_reason)
+                if self._failure_reason
+                else stopping_error()
+            )
+
+    # ------------------------------------------------------------------ state
+
+    @property
+    def term(self) -> int:
+        """The newest term that this node knows of."""
+        return self.raft.state.term
+
+    @property
+    def leader(self) -> int:
+        """The id of the leader, as far as this node knows, or 0 for none."""
+        return self.raft.state.lead
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this node is the leader."""
+        return self.raft.state.role is Role.LEADER
+
+    @property
+    def is_only_voter(self) -> bool:
+        """True if this node is the only voter."""
+        return self.state_machine.only_voter == self._node
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no change is in flight."""
+        return self.stopped or self.proposals.is_idle
+
+    @property
+    def has_waiters(self) -> bool:
+        """True if any caller's deadline has to be checked."""
+        return not (self.proposals.is_idle and self.read_coordinator.is_idle)
+
+    def _awaits_state(self) -> bool:
+        """Return True if a caller, a reader of shared memory or the leader needs newer state."""
+        return bool(
+            self.read_coordinator.reads.awaiting_apply
+            or self._polls.sleeping
+            or self.proposals.has_any_in_log
+            or self._interfaces.cache.has_invalidated
+            or self.raft.state.is_taking_over
+            or self._on_ready is not None
+        )
+
+    # ------------------------------------------------------------------ time and messages
+
+    def start(self) -> None:
+        """Apply the committed entries; start an election if this is the only voter."""
+        self._interfaces.cache.tick(self._interfaces.clock.now())
+        self.first_election.campaign_if_alone(self.state_machine)
+        self._apply_committed()
+        self._report_ready()
+
+    def tick(self) -> None:
+        """Advance time by one tick, unless the last one was too recent.
+
+        Missed ticks are skipped. A timer may fire early, so 98% of the interval counts as a tick.
+        """
+        now = self._interfaces.clock.now()
+        if self.stopped or now - self._ticked_at < self._tick_ns - self._tick_ns // 50:
+            return
+        self._ticked_at = now
+        self.run(self._tick)
+
+    def _tick(self) -> None:
+        may_advance = self.first_election.tick(self.state_machine)
+        # A candidate requests votes only once its own is on disk. Its timeout counts from then.
+        if may_advance and not (self.writing and self.raft.state.role is Role.CANDIDATE):
+            self.raft.tick()
+        clock = self._interfaces.clock
+        deadline = clock.now() + _COLLECT_NS
+        while self.state_machine.collect(_COLLECT_STEPS) and clock.now() < deadline:
+            pass
+        self._interfaces.snapshots.on_applied(self.state_machine)
+        self.cluster_view.choose_preferred_followers()
+        self._interfaces.cache.publish_state(self.state_machine, self.term)  # the term may be new
+        self._interfaces.cache.tick(clock.now())
+        self.read_coordinator.tick()
+        self.proposals.lease_expiry.propose_due()
+
+    def reject_expired(self) -> None:
+        """Reject calls whose deadline has passed, and reads whose callers have disconnected."""
+        now = self._interfaces.clock.now()
+        self.proposals.reject_expired(now)
+        self.read_coordinator.reject_expired(now)
+
+    def step(self, message: raft.message) -> None:
+        """Process a message from another member.
+
+        Pass a MESSAGE_SNAPSHOT only when all of the snapshot's data has arrived.
+        """
+        self.run(partial(self._step, message))
+
+    def _step(self, message: raft.message) -> None:
+        kind, election = message.type, self.first_election
+        if (
+            message.to != self._node
+            # Only authorised clients may propose changes, and they do not send Raft messages.
+            or kind == raft.MESSAGE_PROPOSE
+            or (
+                kind in _ELECTION_MESSAGES
+                and election.is_abstaining
+                and not election.may_vote(message)
+            )
+            or (
+                kind == raft.MESSAGE_APPEND
+                and message.entries
+                and (self._is_overloaded() or not self._interfaces.space.accepts(message))
+            )
+        ):
+            return
+        if kind == raft.MESSAGE_TRANSFER_LEADER:
+            # The transfer target may win its election before the read lease expires.
+            self.read_coordinator.lease.suspend(self.term)
+        try:
+            self.raft.step(message)
+        except (UnknownPeerError, ProposalDroppedError):
+            pass  # the message had no effect, which the sender will notice
+        except MalformedMessageError as error:
+            log.warning("ignored a message from node %d: %s", message.from_, error)
+
+    def _is_overloaded(self) -> bool:
+        """Return True if the log grows faster than it is applied, and takes too much memory.
+
+        The leader sends its entries again later.
+        """
+        raft_log = self.raft.state.log
+        return (
+            raft_log.applying_paused
+            and raft_log.size() - raft_log.evicted_size > self._max_log_bytes
+        )
+
+    def report_unreachable(self, node: int) -> None:
+        """Record that messages to a member were probably lost."""
+        self.run(partial(self.raft.report_unreachable, node))
+
+    def report_snapshot(self, node: int, *, failed: bool) -> None:
+        """Record that a snapshot was delivered to a member, or that sending it failed."""
+        self.run(partial(self.raft.report_snapshot, node, failed=failed))
+
+    def check_log(self, term: int, index: int) -> None:
+        """Stop if the log lacks this term or entry, which this node is known to have had."""
+        state = self.raft.state
+        last = state.log.last_index
+        if term > state.term or index > last:
+            self._fail_with(
+                LogDamagedError(
+                    f"this node had entry {index} and term {term} on its disk, but now has entry "
+                    f"{last} and term {state.term}: the log is damaged or truncated, or the data "
+                    "directory is an old copy (if you have a newer one, start the node on that "
+                    "instead)"
+                )
+            )
+
+    # ------------------------------------------------------------------ rounds
+
+    def wake(self) -> None:
+        """Schedule one round to handle all calls from this event loop iteration."""
+        if not self._round_queued and not self.stopped:
+            self._round_queued = True
+            self._interfaces.scheduler.call_soon(self._run_scheduled)
+
+    def _run_scheduled(self) -> None:
+        self._round_queued = False
+        self.run()
+
+    def on_call_added(self) -> None:
+        """Handle a new call immediately if it is probably the only one; otherwise batch it."""
+        if self.was_single_call and not (self.writing or self._round_queued or self._is_running):
+            self.run()
+        else:
+            self.wake()
+
+    def run(self, work: Callable[[], object] | None = None) -> None:
+        """Run one round: `work`, then the waiting calls, then everything that the core has ready.
+
+        If a round is already running, run only `work`; the outer round does the rest.
+        """
+        if self.stopped:
+            return
+        if self._is_running:
+            if work is not None:
+                work()
+            return
+        self._is_running = True
+        try:
+            if work is not None:
+                work()
+            if self.proposals.pending:
+                self.proposals.propose_pending()
+            if self.proposals.applied:
+                # These callers wait until more members have stored their change.
+                self.proposals.respond()
+            if self.read_coordinator.needs_heartbeats:
+                self.read_coordinator.start_round()
+            while not self.stopped and (ready := self.raft.ready()) is not None:
+                process_ready(ready, self)
+            self._schedule_rest()
+        except Exception as error:  # noqa: BLE001 (whatever it is, the node has to stop)
+            self._fail_with(error)
+        finally:
+            self._is_running = False
+
+    def _schedule_rest(self) -> None:
+        """Schedule the remaining work: now if someone is waiting for it, otherwise in a few ms.
+
+        After an idle period, the work is also done immediately. An isolated change thus reaches
+        all members without delay, at no extra cost.
+        """
+        state = self.raft.state
+        raft_log = state.log
+        # The first comparison is only a shortcut that avoids the method call.
+        is_deferred = raft_log.applying < raft_log.committed and (
+            raft_log.applying < raft_log.max_appliable_index(unstable=False)
+        )
+        if is_deferred and not self._apply_queued and self._awaits_state():
+            self._apply_queued = True
+            self._interfaces.scheduler.call_soon(self._apply_committed)
+        elif is_deferred or state.has_postponed:
+            if not self._flush_queued:
+                self._flush_queued = True
+                self._interfaces.scheduler.call_soon_after_io(self._flush_after_io)
+            if not self._is_busy and raft_log.committed > self._commit_at_last_flush:
+                self._is_busy = True
+                self._interfaces.scheduler.call_soon(self._do_postponed)
+
+    def _apply_committed(self) -> None:
+        """Apply committed entries now, even on a follower, which otherwise defers this."""
+        self._apply_queued = False
+        self.raft.set_applying_deferred(False)
+        self.run(self._apply)
+        self.raft.set_applying_deferred(not self.is_leader)
+
+    def _flush_after_io(self) -> None:
+        """Do the postponed work, and schedule this again while the node is busy."""
+        self._is_busy = self._flush_queued = (
+            self.raft.state.log.committed > self._commit_at_last_flush
+        )
+        if self._is_busy:
+            self._interfaces.scheduler.call_soon_after_io(self._flush_after_io)
+        self._do_postponed()
+
+    def _do_postponed(self) -> None:
+        """Do the postponed work: send messages to other members, and apply entries."""
+        self._commit_at_last_flush = self.raft.state.log.committed
+        self.run(self.raft.send_postponed)
+        if not self._apply_queued:
+            self._apply_committed()
+
+    # ------------------------------------------------------------------ the parts of a `Ready`
+
+    # `process_ready` calls these methods in the order that safety requires.
+
+    def invalidate(self, ready: Ready) -> None:
+        """Invalidate the cached copies of the keys that newly committed entries change."""
+        cache, proposals, state = self._interfaces.cache, self.proposals, self.raft.state
+        if state.term != self._published_term:
+            self._published_term = state.term
+            cache.publish_state(self.state_machine, self._published_term)
+        if ready.snapshot is not None:
+            self._invalidated_index = ready.snapshot.index
+            cache.invalidate_all()
+        first, last = self._invalidated_index + 1, state.log.committed
+        if first <= last:
+            self._invalidated_index = last
+            cache.invalidate(first, last, lambda: proposals.touched_keys(first, last))
+
+    def on_leader_changed(self, soft_state: SoftState) -> None:
+        """Withdraw the read lease. On a new leader, also restart the client lease timers."""
+        self._leadership_log.on_leader(soft_state.lead, self.term)
+        # A follower sends its messages before applying entries, since the leader is waiting.
+        self.raft.set_applying_deferred(not self.is_leader)
+        self.cluster_view.choose_preferred_followers()
+        self.cluster_view.on_leader_changed()
+        self.read_coordinator.on_leader_changed()
+        if self.is_leader:
+            self.proposals.lease_expiry.reset()
+        self.wake()
+
+    def send(self, messages: Sequence[raft.message]) -> None:
+        """Send messages to other nodes, in order."""
+        interfaces = self._interfaces
+        for message in messages:
+            sender = (
+                interfaces.snapshots
+                if message.type == raft.MESSAGE_SNAPSHOT
+                else interfaces.network
+            )
+            sender.send(message)
+
+    def append(self, append: Append, votes: Sequence[raft.message], *, must_sync: bool) -> None:
+        """Write to the log, and let `finish_append` report it to the core."""
+        callback = _ignore
+        if must_sync or append.responses or append.stored or append.snapshot:
+            self.writing += 1
+            callback = partial(self._on_written, append, votes)
+        self._interfaces.log.append(append, must_sync=must_sync, callback=callback)
+
+    def _on_written(
+        self, append: Append, votes: Sequence[raft.message], error: Exception | None
+    ) -> None:
+        self.writing -= 1
+        if error is not None:
+            self.fail(str(error))
+        else:
+            self.run(partial(finish_append, append, votes, self.raft, self, self._node))
+
+    def apply(self, entries: Sequence[raft.entry]) -> None:
+        """Queue committed entries after earlier ones, and apply some of them."""
+        self.applier.pending.append(entries)
+        self._apply()
+
+    def permit_reads(self, read_states: Sequence[ReadState]) -> None:
+        """Process the results of `Raft.read_index`."""
+        self.read_coordinator.on_read_states(read_states)
+
+    def install_snapshot(self, snapshot: raft.snapshot_metadata) -> None:
+        """Start loading a received snapshot, which will replace the state machine."""
+        self.applier.load(
+            snapshot,
+            lambda state_machine: self.run(
+                partial(self.on_snapshot_loaded, snapshot, state_machine)
+            ),
+        )
+
+    # ------------------------------------------------------------------ the state
+
+    def on_snapshot_loaded(
+        self, snapshot: raft.snapshot_metadata, state_machine: StateMachine
+    ) -> None:
+        """Switch to the state of a received snapshot.
+
+        Pending changes that the snapshot covers fail, because their results are unknown.
+        """
+        previous, self.state_machine = self.state_machine, state_machine
+        self.watch_policy(previous.store.on_policy)
+        self._polls.replace_state(state_machine)
+        self.first_election.record_other_members()
+        self.read_coordinator.lease.withdraw()
+        self.proposals.drop_covered_by_snapshot(snapshot.index)
+        self.cluster_view.choose_preferred_followers()
+        self._on_applied()
+        self._apply()
+
+    def _apply(self) -> None:
+        """Apply entries for one time slice, and respond to the callers waiting for them."""
+        if self._apply_queued or self.applier.loading or not self.applier.pending:
+            return
+        self.applier.apply_some(
+            self.raft, self.state_machine, self.proposals.apply, self._change_members
+        )
+        self._on_applied()
+        if self.applier.pending:
+            self._apply_queued = True
+            self._interfaces.scheduler.call_soon(self._apply_committed)
+        elif not self.first_election.is_over:
+            self.first_election.campaign_if_alone(self.state_machine)
+
+    def _change_members(self, entry: raft.entry) -> None:
+        """Apply a membership change, and update everything that depends on the members."""
+        change = conf_change_of(entry)
+        if change is None:
+            raise UnknownCommandError(f"it is of type {entry.type}")
+        self.read_coordinator.lease.withdraw()  # a different majority can now elect a leader
+        self.local_membership.before_change()
+        conf_state = self.raft.apply_conf_change(entry.index, change)
+        self.state_machine.apply_members(entry, conf_state, change)
+        if members_of(conf_state) - {self._node}:
+            self.first_election.record_other_members()
+        self.cluster_view.choose_preferred_followers()
+        self.proposals.apply_conf_change(entry)
+        self.local_membership.after_change()
+
+    def _on_applied(self) -> None:
+        """Publish the new state in the shared memory, then respond to changes and reads."""
+        read_coordinator, lease, state_machine = (
+            self.read_coordinator,
+            self.read_coordinator.lease,
+            self.state_machine,
+        )
+        self._interfaces.cache.publish(state_machine, self.raft.state.term)
+        self.proposals.respond()
+        if read_coordinator.reads.awaiting_apply or lease.expires_at != lease.published_expiry:
+            read_coordinator.on_applied()
+        if self.proposals.lease_expiry.lease_clock.needs_recheck:
+            self.proposals.lease_expiry.propose_due()
+        if self.proposals.pending:
+            self.wake()
+        if self._on_ready is not None:
+            self._report_ready()
+
+    def _report_ready(self) -> None:
+        """Call `on_ready` once, when the entries committed before startup are applied."""
+        if self._on_ready is None or self.state_machine.applied_index < self._start_commit:
+            return
+        if self.is_only_voter and not (
+            self.is_leader and self.state_machine.applied_term == self.term
+        ):
+            return
+        on_ready, self._on_ready = self._on_ready, None
+        on_ready()
+
+    # ------------------------------------------------------------------ failures
+
+    def _fail_with(self, error: Exception) -> None:
+        if isinstance(error, NodeUnavailableError | LogConflictError):
+            self.fail(str(error))
+        elif isinstance(error, LogDamagedError):
+            self.fail(
+                f"{error}; remove this node from its cluster (kvctl member remove {self._node}), "
+                "and add it again under a new id (kvctl member add HOST:PORT). Keep its directory"
+            )
+        else:
+            log.error("the node cannot continue", exc_info=error)
+            self.fail(f"an entry of the log could not be processed: {error!r}")
+
+    def fail(self, reason: str) -> None:
+        """Stop permanently, reject all calls, and report the reason."""
+        if self.stopped:
+            return
+        self.stopped = True
+        self._failure_reason = reason
+        self.read_coordinator.lease.withdraw()
+        error = node_failed_error(reason)
+        self.proposals.reject_all(error, node_failed_error(reason, executed=kv.KV_EXECUTED_UNKNOWN))
+        self.read_coordinator.reject_all(error)
+        self._polls.reject_all(error)
+        self._on_failure(reason)

@@ -1,0 +1,490 @@
+"""A client of etcd's API, version 3: gRPC over HTTP/2.
+
+A message is a byte 0 (not compressed), its length in 4 bytes, and its bytes. The status comes at
+the end of a response (gRPC over HTTP2, github.com/grpc/grpc, doc/PROTOCOL-HTTP2.md).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from asyncio import FIRST_COMPLETED
+from contextlib import aclosing
+from http import HTTPStatus
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from urllib.parse import unquote
+
+import pyqwest
+from google.protobuf.message import Message
+from pyqwest import Headers, HTTPTransport, ReadError, StreamError, StreamErrorCode, WriteError
+
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
+from kvstore.engine.errors import NodeError
+from rpcgen_py.runtime.tls import TlsOptions
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
+
+    from pyqwest import FullResponse, Response
+
+    from kvstore.engine.etcd import EtcdOptions
+
+Reply = TypeVar("Reply", bound=Message)
+Result = TypeVar("Result")
+
+CHECK_TIMEOUT: Final = 3.0
+"""Seconds that a member has to answer a health check."""
+
+SILENT_TIME: Final = 10.0
+"""Seconds for which a frozen member gets no calls, unless all are frozen."""
+
+HEDGE_DELAY: Final = 0.5
+"""Seconds without a reply after which an urgent call also goes to the next member."""
+
+RETRY_PAUSE: Final = 0.1
+"""Seconds before the members are asked again after none of them could answer."""
+
+MAX_LIMITED_REPLY: Final = 2 * kv.KV_REPLY_MAX
+"""Bytes of a reply of etcd whose items cannot fit into one of kv.x, even without their prefixes."""
+
+_PREFIX_SIZE: Final = 5
+"""Size in bytes of the prefix of a message: its first byte, and its length."""
+
+_NO_PROXY: Final = pyqwest.Proxy("http://unused.invalid", no_proxy="*,0.0.0.0/0,::/0")
+"""Ignores HTTP_PROXY, because proxies for web pages do not support gRPC."""
+
+
+class EtcdMethod(NamedTuple, Generic[Reply]):
+    """A method of etcd's API. `is_read` is true if a call changes no data, and can be repeated.
+
+    With `is_limited`, a reply of more than `MAX_LIMITED_REPLY` bytes is an error, and is not read.
+    """
+
+    path: str
+    reply: type[Reply]
+    is_read: bool = False
+    is_limited: bool = False
+
+
+PUT: Final = EtcdMethod("KV/Put", pb.PutResponse)
+DELETE_RANGE: Final = EtcdMethod("KV/DeleteRange", pb.DeleteRangeResponse)
+TXN: Final = EtcdMethod("KV/Txn", pb.TxnResponse)
+COMPACT: Final = EtcdMethod("KV/Compact", pb.CompactionResponse)
+LEASE_GRANT: Final = EtcdMethod("Lease/LeaseGrant", pb.LeaseGrantResponse)
+LEASE_REVOKE: Final = EtcdMethod("Lease/LeaseRevoke", pb.LeaseRevokeResponse)
+MOVE_LEADER: Final = EtcdMethod("Maintenance/MoveLeader", pb.MoveLeaderResponse)
+
+# fmt: off
+RANGE: Final = EtcdMethod("KV/Range", pb.RangeResponse, is_read=True)
+READ_TXN: Final = EtcdMethod("KV/Txn", pb.TxnResponse, is_read=True)
+WATCH: Final = EtcdMethod("Watch/Watch", pb.WatchResponse, is_read=True)
+KEEP_ALIVE: Final = EtcdMethod("Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse, is_read=True)
+TIME_TO_LIVE: Final = EtcdMethod("Lease/LeaseTimeToLive", pb.LeaseTimeToLiveResponse, is_read=True)
+LEASES: Final = EtcdMethod("Lease/LeaseLeases", pb.LeaseLeasesResponse, is_read=True)
+MEMBER_LIST: Final = EtcdMethod("Cluster/MemberList", pb.MemberListResponse, is_read=True)
+STATUS: Final = EtcdMethod("Maintenance/Status", pb.StatusResponse, is_read=True)
+HASH_KV: Final = EtcdMethod("Maintenance/HashKV", pb.HashKVResponse, is_read=True)
+SNAPSHOT: Final = EtcdMethod("Maintenance/Snapshot", pb.SnapshotResponse, is_read=True)
+_AUTHENTICATE: Final = EtcdMethod("Auth/Authenticate", pb.AuthenticateResponse, is_read=True)
+# fmt: on
+
+
+class MemberUnavailableError(NodeError):
+    """The error of a member that cannot answer at the moment. Another member may."""
+
+    def __init__(self, reason: str, *, may_have_executed: bool = True) -> None:
+        executed = kv.KV_EXECUTED_UNKNOWN if may_have_executed else kv.KV_EXECUTED_NO
+        super().__init__(kv.KV_NO_QUORUM, reason, retry_after_ms=500, executed=executed)
+
+
+_SET_LOGIN: Final = "; check the user and password in kvd's --etcd-login"
+_SET_LIMITS: Final = "; start etcd with a higher --max-request-bytes or --max-txn-ops"
+
+_ERRORS: Final = {
+    "required revision has been compacted": (kv.KV_COMPACTED, ""),
+    "required revision is a future revision": (kv.KV_FUTURE_REVISION, ""),
+    "requested lease not found": (kv.KV_LEASE_UNKNOWN, ""),
+    "lease already exists": (kv.KV_LEASE_EXISTS, ""),
+    "key not found": (kv.KV_NOT_FOUND, ""),
+    "too many requests": (kv.KV_BUSY, ""),
+    "too many operations": (kv.KV_TOO_LARGE, _SET_LIMITS),
+    "request is too large": (kv.KV_TOO_LARGE, _SET_LIMITS),
+    "larger than max": (kv.KV_TOO_LARGE, _SET_LIMITS),
+    "authentication failed": (kv.KV_FAILED, _SET_LOGIN),
+    "permission denied": (kv.KV_FAILED, _SET_LOGIN),
+    "user name is empty": (kv.KV_FAILED, _SET_LOGIN),
+    "invalid auth token": (kv.KV_FAILED, _SET_LOGIN),
+}
+"""Parts of the messages with which etcd rejects a call, each with our code and advice."""
+
+_OLD_TOKEN: Final = ("invalid auth token", "revision of auth store is old")
+
+_UNAVAILABLE: Final = "14"
+_REJECTED: Final = frozenset({"3", "5", "7", "9", "11", "12", "16"})
+"""gRPC status codes: UNAVAILABLE, and those of calls that etcd rejects before it changes anything
+(github.com/grpc/grpc, doc/statuscodes.md)."""
+
+_NOT_SERVING: Final = frozenset({"no leader", "rpc not supported for learner"})
+"""Messages of members that have not executed the call."""
+
+
+def rejection(message: str, status: str = "") -> NodeError:
+    """Return the error for a message of etcd, and the gRPC status of the call."""
+    text = message.removeprefix("etcdserver: ")
+    for part, (code, advice) in _ERRORS.items():
+        if part in text:
+            return NodeError(code, f"etcd: {text}{advice}")
+    if "space exceeded" in text:
+        # A member that finds the database full while it applies a change still makes that change.
+        advice = "compact and defragment etcd, then run: etcdctl alarm disarm"
+        executed = kv.KV_EXECUTED_UNKNOWN
+        return NodeError(kv.KV_NO_SPACE, f"etcd: {text}; {advice}", executed=executed)
+    if status == _UNAVAILABLE:
+        return MemberUnavailableError(text, may_have_executed=text not in _NOT_SERVING)
+    executed = kv.KV_EXECUTED_NO if status in _REJECTED else kv.KV_EXECUTED_UNKNOWN
+    return NodeError(kv.KV_FAILED, f"etcd: {text}", executed=executed)
+
+
+class EtcdClient:
+    """A client of an etcd cluster. All calls go to the first member that can answer.
+
+    Deadlines are times of the event loop's clock. All methods raise `NodeError`.
+    """
+
+    def __init__(self, options: EtcdOptions) -> None:
+        self.endpoints = options.endpoints
+        self._members = [_Member(endpoint, options) for endpoint in options.endpoints]
+        self._by_endpoint = {member.endpoint: member for member in self._members}
+        self.connection_number = 0
+        """Increases when calls begin to use another connection."""
+
+    async def call(
+        self, method: EtcdMethod[Reply], request: Message, deadline: float, endpoint: str = ""
+    ) -> Reply:
+        """Return the reply of a member, or of the one at `endpoint`.
+
+        If a member cannot answer, ask the next one, unless the first one may have made a change.
+        """
+        try:
+            return await self._call(method, request, deadline, endpoint)
+        except NodeError as error:
+            if method.is_read:
+                error.executed = kv.KV_EXECUTED_NO
+                raise
+            is_unknown = error.executed == kv.KV_EXECUTED_UNKNOWN
+            outcome = "the change may still happen" if is_unknown else "nothing was changed"
+            raise _with_message(error, f"{error.message}; {outcome}") from None
+
+    async def call_urgently(
+        self, method: EtcdMethod[Reply], request: Message, deadline: float
+    ) -> Reply:
+        """Return the first reply to a read. While there is none, ask more and more members.
+
+        The earlier calls continue, because their members may only be slow.
+        """
+        calls = [asyncio.create_task(self.call(method, request, deadline))]
+        endpoints = [member.endpoint for member in self._members[1:]]
+        try:
+            while True:
+                delay = HEDGE_DELAY if endpoints else None
+                done, _ = await asyncio.wait(calls, timeout=delay, return_when=FIRST_COMPLETED)
+                if done:
+                    return done.pop().result()
+                next_call = self.call(method, request, deadline, endpoints.pop(0))
+                calls.append(asyncio.create_task(next_call))
+        finally:
+            for call in calls:
+                call.cancel()
+
+    async def _call(
+        self, method: EtcdMethod[Reply], request: Message, deadline: float, endpoint: str
+    ) -> Reply:
+        loop = asyncio.get_running_loop()
+        message = request.SerializeToString()
+        is_local = method.path.startswith("Maintenance/") or getattr(request, "serializable", False)
+        reasons: dict[str, str] = {}
+        while True:
+            members = [m for m in self._members if m.silent_until < loop.time()] or self._members
+            for member in [self._by_endpoint[endpoint]] if endpoint else members:
+                try:
+                    reply = await member.call(method, message, deadline, needs_leader=not is_local)
+                except MemberUnavailableError as error:
+                    self._avoid(member)
+                    reasons[member.endpoint] = error.message
+                    if error.executed == kv.KV_EXECUTED_UNKNOWN and not method.is_read:
+                        raise _no_answer(reasons, may_have_executed=True) from None
+                else:
+                    return method.reply.FromString(reply)
+            # Leave time for the attempt, too. If the deadline cuts it off, its result is unknown.
+            if loop.time() + 2 * RETRY_PAUSE >= deadline:
+                silent = [m.endpoint for m in self._members if not (endpoint or m in members)]
+                reasons |= dict.fromkeys(silent, "it does not answer")
+                raise _no_answer(reasons, may_have_executed=False)
+            await asyncio.sleep(RETRY_PAUSE)
+
+    async def stream(
+        self, method: EtcdMethod[Reply], request: Message
+    ) -> AsyncGenerator[Reply, None]:
+        """Yield the replies to a call with one request. Close the generator to end the call.
+
+        After an error, the next call goes to another member if necessary.
+        """
+        member = self._members[0]
+        try:
+            for may_retry in (True, False):
+                token = await member.log_in(None)
+                async with aclosing(member.stream(method, request, token)) as replies:
+                    async for reply in replies:
+                        if token and may_retry and _is_rejected_watch(reply):
+                            break  # etcd reports an old token as a missing permission
+                        yield reply
+                    else:
+                        return
+                member.forget_token(token)
+        except MemberUnavailableError as error:
+            self._avoid(member)
+            error.executed = kv.KV_EXECUTED_NO
+            message = _no_answer({member.endpoint: error.message}).message
+            raise _with_message(error, message) from None
+
+    async def check(self) -> pb.StatusResponse | None:
+        """Use the first member that answers. Return its status, or None if there is none.
+
+        This ends all calls and streams that wait for members that do not answer. The transport
+        sends no HTTP/2 pings, so they would not notice a frozen member.
+        """
+        for member in self._members:
+            deadline = asyncio.get_running_loop().time() + CHECK_TIMEOUT
+            try:
+                return await self.call(STATUS, pb.StatusRequest(), deadline, member.endpoint)
+            except NodeError as error:
+                if error.code == kv.KV_DEADLINE:  # it is probably frozen
+                    member.silent_until = deadline + SILENT_TIME
+                self._avoid(member)
+                member.give_up()
+                self.connection_number += 1
+        return None
+
+    def _avoid(self, member: _Member) -> None:
+        """Ask this member last from now on. Streams continue at the next one, too."""
+        if member is self._members[0]:
+            member.give_up(only_streams=True)  # nobody would notice if they broke
+            self._members = [*self._members[1:], member]
+            self.connection_number += 1
+
+
+def _with_message(error: NodeError, message: str) -> NodeError:
+    retry_after_ms, executed = error.retry_after_ms, error.executed
+    return NodeError(error.code, message, retry_after_ms=retry_after_ms, executed=executed)
+
+
+def _is_rejected_watch(reply: Message) -> bool:
+    return isinstance(reply, pb.WatchResponse) and reply.created and reply.canceled
+
+
+def _no_answer(reasons: dict[str, str], *, may_have_executed: bool = False) -> NodeError:
+    details = ", ".join(f"{endpoint} ({reason})" for endpoint, reason in reasons.items())
+    text = f"etcd cannot answer: {details}"
+    return MemberUnavailableError(text, may_have_executed=may_have_executed)
+
+
+class _Member:
+    """The member at one address."""
+
+    def __init__(self, endpoint: str, options: EtcdOptions) -> None:
+        self.endpoint = endpoint
+        self._options = options
+        self._url = f"{'http' if options.tls is None else 'https'}://{endpoint}/etcdserverpb."
+        self._transport: HTTPTransport | None = None
+        self._login = asyncio.Lock()
+        self._token = ""
+        self._waits: set[asyncio.Timeout] = set()
+        self.silent_until = 0.0
+
+    def give_up(self, *, only_streams: bool = False) -> None:
+        """End everything that waits for this member. The next call opens a new connection."""
+        self._transport = None
+        now = asyncio.get_running_loop().time()
+        for wait in self._waits:  # those of streams have no deadline
+            if not wait.expired() and (wait.when() is None or not only_streams):
+                wait.reschedule(now)
+
+    async def call(
+        self, method: EtcdMethod[Any], message: bytes, deadline: float, *, needs_leader: bool
+    ) -> bytes:
+        """Return the reply to a unary call."""
+        token = await self.log_in(deadline)
+        try:
+            return await self._post(
+                method, message, deadline, _headers(token, needs_leader=needs_leader)
+            )
+        except NodeError as error:
+            if not token or not any(text in error.message for text in _OLD_TOKEN):
+                raise
+        self.forget_token(token)
+        headers = _headers(await self.log_in(deadline), needs_leader=needs_leader)
+        return await self._post(method, message, deadline, headers)
+
+    async def _post(
+        self, method: EtcdMethod[Any], message: bytes, deadline: float | None, headers: Headers
+    ) -> bytes:
+        if method.is_limited:
+            limited = pyqwest.Request("POST", self._url + method.path, headers, _frame(message))
+            return await self._wait(self._read_limited(limited), deadline)
+        client = pyqwest.Client(self._connect())
+        request = client.post(self._url + method.path, headers, _frame(message))
+        response: FullResponse = await self._wait(request, deadline)
+        _check_status(response)
+        return response.content[_PREFIX_SIZE:]
+
+    async def _read_limited(self, request: pyqwest.Request) -> bytes:
+        """Return the reply to a unary call. Stop reading as soon as it is known to be too long."""
+        response = await self._connect().execute(request)
+        try:
+            received = bytearray()
+            async for chunk in response.content:
+                received += chunk
+                is_grpc = response.status == HTTPStatus.OK and len(received) >= _PREFIX_SIZE
+                if is_grpc and int.from_bytes(received[1:_PREFIX_SIZE]) > MAX_LIMITED_REPLY:
+                    text = f"the result from etcd is over {kv.KV_REPLY_MAX} bytes"
+                    raise NodeError(kv.KV_TOO_LARGE, text, executed=kv.KV_EXECUTED_UNKNOWN)
+            _check_status(response)
+            return bytes(received[_PREFIX_SIZE:])
+        finally:
+            await response.aclose()
+
+    async def stream(
+        self, method: EtcdMethod[Reply], message: Message, token: str
+    ) -> AsyncGenerator[Reply, None]:
+        """Yield the replies to a call with one request."""
+        headers, frame = _headers(token, needs_leader=True), _frame(message.SerializeToString())
+        body = frame if method.path == SNAPSHOT.path else _open_body(frame)
+        request = pyqwest.Request("POST", self._url + method.path, headers, body)
+        response: Response = await self._wait(self._connect().execute(request), None)
+        try:
+            received = bytearray()
+            while chunk := await self._wait(anext(response.content, b""), None):
+                received += chunk
+                while len(received) >= _PREFIX_SIZE and len(received) >= (
+                    end := _PREFIX_SIZE + int.from_bytes(received[1:_PREFIX_SIZE])
+                ):
+                    yield method.reply.FromString(bytes(received[_PREFIX_SIZE:end]))
+                    del received[:end]
+            _check_status(response)
+        finally:
+            await response.aclose()
+
+    def forget_token(self, token: str) -> None:
+        """Make the next call log in, unless another call has already replaced `token`."""
+        if token == self._token:
+            self._token = ""
+
+    async def log_in(self, deadline: float | None) -> str:
+        """Return the token of the user, or "" without a user."""
+        if self._options.user and not self._token:
+            try:
+                await self._wait(self._authenticate(deadline), deadline)  # may wait for the lock
+            except NodeError as error:
+                error.executed = kv.KV_EXECUTED_NO  # the call that needs the token was not sent
+                raise
+        return self._token
+
+    async def _authenticate(self, deadline: float | None) -> None:
+        async with self._login:
+            if not self._token:
+                options, headers = self._options, _headers("", needs_leader=False)
+                user = pb.AuthenticateRequest(name=options.user, password=options.password)
+                reply = await self._post(_AUTHENTICATE, user.SerializeToString(), deadline, headers)
+                self._token = pb.AuthenticateResponse.FromString(reply).token
+
+    def _connect(self) -> HTTPTransport:
+        """Return the transport. Read the certificates again for each new one."""
+        if self._transport is None:
+            tls = self._options.tls
+            files = tls or TlsOptions()
+            try:
+                self._transport = HTTPTransport(
+                    tls_include_system_certs=tls is not None and not files.ca,
+                    tls_ca_cert=_read(files.ca),
+                    tls_cert=_read(files.cert),
+                    tls_key=_read(files.key or files.cert),
+                    http_version=pyqwest.HTTPVersion.HTTP2,
+                    connect_timeout=CHECK_TIMEOUT,
+                    proxy=_NO_PROXY,
+                    use_system_dns=True,
+                    enable_otel=False,
+                )
+            except (OSError, ValueError) as error:  # a certificate is being replaced
+                raise MemberUnavailableError(str(error), may_have_executed=False) from None
+        return self._transport
+
+    async def _wait(self, work: Awaitable[Result], deadline: float | None) -> Result:
+        """Wait for the member, until the deadline or until it is given up."""
+        try:
+            async with asyncio.timeout_at(deadline) as wait:
+                self._waits.add(wait)
+                try:
+                    return await work
+                finally:
+                    self._waits.discard(wait)
+        except (OSError, ValueError, ReadError, WriteError, pyqwest.RemoteProtocolError) as error:
+            if wait.expired():  # a TimeoutError is an OSError
+                if deadline is None or asyncio.get_running_loop().time() < deadline:
+                    raise MemberUnavailableError("it does not answer") from None
+                text = f"no reply from etcd at {self.endpoint} before the deadline"
+                raise NodeError(kv.KV_DEADLINE, text, executed=kv.KV_EXECUTED_UNKNOWN) from None
+            self._transport = None
+            raise _connection_error(error) from None
+
+
+def _headers(token: str, *, needs_leader: bool) -> Headers:
+    headers = Headers((("content-type", "application/grpc"), ("te", "trailers")))
+    if token:
+        headers["token"] = token
+    if needs_leader:  # a member that has lost its leader ends the call, and does not wait
+        headers["hasleader"] = "true"
+    return headers
+
+
+def _frame(message: bytes) -> bytes:
+    return b"\0" + len(message).to_bytes(4) + message
+
+
+async def _open_body(message: bytes) -> AsyncIterator[bytes]:
+    """Yield the only request, and then wait, because etcd ends a stream after the last one."""
+    yield message
+    await asyncio.Event().wait()
+
+
+def _check_status(response: Response | FullResponse) -> None:
+    """Raise `NodeError` for a status other than OK. The response must have been read."""
+    # A response without messages has the status in its headers.
+    for fields in (response.trailers, response.headers):
+        status = fields.get("grpc-status")
+        if status == "0":
+            return
+        if status is not None:
+            raise rejection(unquote(fields.get("grpc-message", "")), status)
+    reason = "the connection ended before the reply did"
+    if response.status != HTTPStatus.OK:
+        reason = f"HTTP status {response.status} without a gRPC status; check that this is etcd"
+    raise MemberUnavailableError(reason)
+
+
+def _connection_error(error: Exception) -> MemberUnavailableError:
+    """Return the error for a connection that could not be opened, or that broke."""
+    is_refused = isinstance(error, StreamError) and error.code == StreamErrorCode.REFUSED_STREAM
+    # "Request failed: ... (URL): client error (Connect): tcp connect error: ..."
+    reason = str(error).rpartition("): ")[2]
+    reason = re.sub(r"^tcp connect error: | \(os error \d+\)$", "", reason)
+    if reason == "channel closed":
+        reason = "it closed the new connection; it may need TLS or a client certificate"
+    return MemberUnavailableError(
+        reason, may_have_executed=not (is_refused or isinstance(error, OSError | ValueError))
+    )
+
+
+def _read(path: str) -> bytes | None:
+    return Path(path).read_bytes() if path else None

@@ -1,0 +1,524 @@
+"""The engine that passes each call on to an etcd cluster. It stores nothing on this node."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from urllib.parse import unquote_to_bytes
+
+from msgspec import Struct
+
+from kvstore._generated import command as commands
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv, raft
+from kvstore.engine.errors import NodeError, node_failed_error, stopping_error
+from kvstore.engine.etcd import client as methods
+from kvstore.engine.etcd.joined_gets import JoinedGet, JoinedGets
+from kvstore.engine.etcd.key_space import (
+    KeySpace,
+    ResultTooLargeError,
+    namespaces_root,
+    to_signed,
+)
+from kvstore.engine.etcd.leases import EtcdLeases
+from kvstore.engine.etcd.unused_leases import UnusedLeases
+from kvstore.engine.etcd.watches import EtcdWatches
+from kvstore.engine.interface import future_callback
+from kvstore.engine.results import Commit, MemberView
+from kvstore.mvcc import command_results
+from kvstore.mvcc.command_results import CommandResult, RequestError
+from kvstore.mvcc.keyspace import CLUSTER, POLICY, prefix_end
+from kvstore.mvcc.leases import leases_of
+from kvstore.mvcc.log_commands import check_change
+from kvstore.mvcc.ranges import DEFAULT_LIMIT, future_revision, namespaces_page
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from google.protobuf.message import Message
+
+    from kvstore.config import EngineConfig
+    from kvstore.engine.etcd.client import EtcdClient, EtcdMethod
+    from kvstore.engine.interface import ReadCall
+
+log = logging.getLogger(__name__)
+Reply = TypeVar("Reply", bound="Message")
+
+CHECK_INTERVAL: Final = 1.0
+"""Seconds between two health checks, and before a broken watch of the policy is opened again."""
+
+LEADERLESS_TIMEOUT: Final = 3.0
+"""Seconds without a leader after which callers should not wait for one."""
+
+START_TIMEOUT: Final = 5.0
+"""Seconds that etcd has to answer at the start, and to return a changed policy."""
+
+FIRST_PAGE_ITEMS: Final = 64
+"""Number of items on a page before their size is known."""
+
+MAX_UNFINISHED_RANGES: Final = 1000
+"""Maximum number of ranges for which a node remembers the size of the next page."""
+
+MAX_LIMITED_CALLS: Final = 8
+"""Maximum number of calls in flight that return many items. Each may take some megabytes."""
+
+MAX_LISTED: Final = 100
+"""Maximum number of namespaces in a reply. Each needs a call to etcd."""
+
+
+class EtcdStatistics(Struct, frozen=True):
+    """The numbers that a node knows of its data in etcd. Implements `NodeStatistics`."""
+
+    data_bytes: int
+    uptime: float
+    role = kv.KV_LEADER
+    first_index = last_index = commit_index = keys = log_bytes = pending_proposals = leases = None
+
+
+class EtcdEngine:
+    """Implements `Engine`. Use it from `start` to `stop`.
+
+    `address` is where clients reach this node, or "" if it has none. Deadlines are times of the
+    event loop's clock.
+    """
+
+    is_leader: Final = True
+    """Every node answers all calls itself."""
+    storage: Final = None  # etcd stores the data
+    shared_reads: Final = None  # `JoinedGets` joins the reads
+    feature_level: Final = None  # only nodes that store the data have one
+
+    def __init__(self, client: EtcdClient, prefix: str, config: EngineConfig, address: str) -> None:
+        self.config = config
+        self.node_id = config.node_id
+        self.client = client
+        self.cluster_id = self.term = 0
+        self.revision = self.applied_index = 0  # etcd's replies do not contain the index
+        self.clusters: tuple[int, ...] = ()
+        self._prefix = prefix
+        self._address = address
+        self._gets = JoinedGets(self.call)
+        self._limited_calls = {kind: asyncio.Semaphore(MAX_LIMITED_CALLS) for kind in (False, True)}
+        self._watches = EtcdWatches(client)
+        self._leases = EtcdLeases(client, self.call, prefix)
+        self._unused_leases = UnusedLeases(client)
+        self.lease_ttl, self.lease_list = self._leases.ttl, self._leases.list_after
+        self._page_items: dict[tuple[bytes, kv.kv_page], int] = {}
+        """The number of items to request for the next page of each range, oldest range first."""
+        self._policy: kv.kv_item | None = None
+        self._reading_policy = asyncio.Lock()
+        self._on_policy: Callable[[kv.kv_item], object] = lambda _: None
+        self._status = pb.StatusResponse()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._now = asyncio.get_running_loop().time
+        self._start_time = self._leader_time = self._now()
+        """`_leader_time` is when this node learned of the leader, or when it lost it."""
+
+    async def start(self) -> None:
+        """Read the policy, and follow it. Raises `RequestError` if etcd does not answer."""
+        deadline = self._now() + START_TIMEOUT
+        self._status = await self.client.call(methods.STATUS, pb.StatusRequest(), deadline)
+        await self._read_policy(deadline)
+        for work in (self._check_health(), self._follow_policy(), self._unused_leases.run()):
+            self._tasks.add(asyncio.create_task(work))
+
+    async def stop(self) -> None:
+        """End all calls."""
+        tasks = [*self._tasks, *([self._gets.task] if self._gets.task else [])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._watches.stop()
+
+    async def call(self, method: EtcdMethod[Reply], request: Message, deadline: float) -> Reply:
+        """Return etcd's reply. The known state is then that of the reply. Raises `NodeError`."""
+        reply = await self.client.call(method, request, deadline)
+        header = getattr(reply, "header")  # noqa: B009 (all replies have one)
+        self.cluster_id, self.clusters = header.cluster_id, (header.cluster_id,)
+        self.term = header.raft_term
+        # Not the highest revision: after etcd was restored from a snapshot, revisions are lower.
+        self.revision = self.applied_index = header.revision
+        return reply
+
+    # ------------------------------------------------------------------ the cluster
+
+    @property
+    def state_machine(self) -> EtcdEngine:
+        """This engine itself, which implements `StateSummary`."""
+        return self
+
+    @property
+    def compacted_revision(self) -> int:
+        """The revision up to which etcd was compacted, as far as this node knows."""
+        return self._watches.compacted_revision
+
+    @property
+    def leader(self) -> raft.member_info | None:
+        """This node, because it answers all calls, or None while etcd has no leader."""
+        if not self._status.leader:
+            return None
+        return raft.member_info(self.node_id, self._address, bytes(raft.DIRECTORY_ID_SIZE))
+
+    @property
+    def is_leaderless(self) -> bool:
+        """True if etcd has had no leader for so long that callers should not wait for one."""
+        return not self._status.leader and self._now() - self._leader_time > LEADERLESS_TIMEOUT
+
+    @property
+    def stall_reason(self) -> str:
+        """Always "", because this node has no disk."""
+        return ""
+
+    def seconds_with_leader(self) -> float:
+        """Return for how many seconds the node has known that etcd has a leader."""
+        return self._now() - self._leader_time if self._status.leader else 0.0
+
+    def members(self) -> tuple[MemberView, ...]:
+        """Return this node. It does not know the others."""
+        node = MemberView(self.node_id, self._address, voter=False, reachable=True, match_index=0)
+        return (node,)
+
+    @property
+    def alarms(self) -> tuple[kv.kv_alarm, ...]:
+        """The alarms of etcd."""
+        return tuple(
+            kv.kv_alarm(
+                kv.KV_ALARM_NO_SPACE if "NOSPACE" in text else kv.KV_ALARM_CORRUPT,
+                node_id=0,
+                message=f"etcd: {text.strip()}; see: etcdctl alarm list",
+            )
+            for text in self._status.errors
+            if "alarm" in text
+        )
+
+    @property
+    def properties(self) -> dict[str, str]:
+        """The version of etcd, its addresses, and the prefix of all keys."""
+        return {
+            "engine": f"etcd {self._status.version}",
+            "etcd_endpoints": ",".join(self.client.endpoints),
+            "etcd_prefix": self._prefix,
+        }
+
+    def status(self) -> EtcdStatistics:
+        """Return the numbers of the last health check."""
+        return EtcdStatistics(self._status.dbSize, self._now() - self._start_time)
+
+    async def _check_health(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL)
+            had_leader = bool(self._status.leader)
+            status = await self.client.check()
+            if status is None:
+                self._status.leader = 0
+            else:
+                self._status = status
+            if had_leader != bool(self._status.leader):
+                self._leader_time = self._now()
+                news = "has no leader, or does not answer" if had_leader else "works again"
+                log.warning("etcd %s", news)
+
+    # ------------------------------------------------------------------ policy
+
+    def watch_policy(self, on_policy: Callable[[kv.kv_item], object]) -> None:
+        """Call `on_policy` with the access policy, if there is one, and again after each change."""
+        self._on_policy = on_policy
+        if self._policy is not None:
+            on_policy(self._policy)
+
+    async def _read_policy(self, deadline: float) -> None:
+        keys = KeySpace(self._prefix, CLUSTER)
+        request = pb.RangeRequest(key=keys.root + POLICY)
+        async with self._reading_policy:  # so that no older one arrives later
+            item = _only_item(keys, await self.call(methods.RANGE, request, deadline))
+            if item is not None and item != self._policy:
+                self._policy = item
+                self._on_policy(item)
+
+    async def _follow_policy(self) -> None:
+        key = KeySpace(self._prefix, CLUSTER).root + POLICY
+        request = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key))
+        while True:
+            with suppress(RequestError):
+                async with aclosing(self.client.stream(methods.WATCH, request)) as responses:
+                    async for response in responses:  # the first one says that the watch has begun
+                        await self._read_policy(self._now() + START_TIMEOUT)
+                        if response.canceled:  # etcd leaves the stream open, but sends no more
+                            break
+            await asyncio.sleep(CHECK_INTERVAL)
+
+    # ------------------------------------------------------------------ changes
+
+    async def propose(
+        self, command: commands.command, deadline: float, _wait: int = kv.KV_WAIT_QUORUM
+    ) -> Commit:
+        """Make a change. etcd does not say how many members have it on disk."""
+        origin, change = command.origin, command.change
+        if origin.session:
+            raise RequestError(kv.KV_SESSION_UNKNOWN, "there are no sessions with data in etcd")
+        check_change(change)
+        if origin.lease_rights is not None:
+            await self._leases.authorise(leases_of(change), origin.lease_rights, deadline)
+        try:
+            result = await self._change(KeySpace(self._prefix, origin.name_space), change, deadline)
+        except ResultTooLargeError as error:
+            text = f"{error.message}; the change was made"  # there is no KV_EXECUTED_YES
+            raise NodeError(error.code, text, executed=kv.KV_EXECUTED_UNKNOWN) from None
+        if origin.name_space == CLUSTER:
+            with suppress(RequestError):  # the watch of the policy will find it
+                await self._read_policy(deadline)
+        return Commit(result, durable_nodes=0)
+
+    def start_change(
+        self,
+        command: commands.command,
+        deadline: float,
+        wait: int,
+        callback: Callable[[Commit | NodeError], None],
+        _caller: object,
+    ) -> None:
+        """Make a change. `callback` gets the result or the error later."""
+        self._start(self.propose(command, deadline, wait), callback)
+
+    def _start(self, work: Coroutine[Any, Any, Any], callback: Callable[[Any], None]) -> None:
+        task = asyncio.get_running_loop().create_task(self._run(work, callback))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _run(self, work: Coroutine[Any, Any, Any], callback: Callable[[Any], None]) -> None:
+        """Call `callback` with the result or the error of `work`.
+
+        Do this before any other task runs, so that `revision` is still that of the reply.
+        """
+        try:
+            result = await work
+        except RequestError as error:
+            result = error
+        except asyncio.CancelledError:
+            callback(stopping_error(executed=kv.KV_EXECUTED_UNKNOWN))
+            raise
+        except Exception as error:  # noqa: BLE001 (the caller waits for a reply)
+            result = node_failed_error(repr(error), executed=kv.KV_EXECUTED_UNKNOWN)
+        callback(result)
+
+    async def _change(
+        self, keys: KeySpace, change: commands.command_change, deadline: float
+    ) -> CommandResult:
+        match change:
+            case commands.command_change_COMMAND_PUT(put=put):
+                self._unused_leases.admit_put(put_request := keys.put(put))
+                put_reply = await self.call(methods.PUT, put_request, deadline)
+                self._unused_leases.record_put(put_request)
+                return command_results.PutDone(put_reply.header.revision, keys.previous(put_reply))
+            case commands.command_change_COMMAND_DELETE(deletion=deletion):
+                request = keys.delete(deletion)
+                call = self._call_limited if deletion.flags & kv.KV_PREVIOUS else self.call
+                deleted = await call(methods.DELETE_RANGE, request, deadline)
+                revisions = _revisions(deleted.header, is_changed=deleted.deleted > 0)
+                return command_results.DeleteDone(*revisions, keys.delete_result(deleted))
+            case commands.command_change_COMMAND_TXN(txn=txn):
+                reply = await self._call_txn(keys.txn(txn), deadline)
+                is_changed = any(
+                    response.HasField("response_put") or response.response_delete_range.deleted
+                    for response in reply.responses
+                )
+                branch = txn.success if reply.succeeded else txn.failure
+                try:
+                    results = keys.results(branch, reply.responses)
+                except ResultTooLargeError as error:
+                    raise error if is_changed else NodeError(error.code, error.message) from None
+                revisions = _revisions(reply.header, is_changed=is_changed)
+                return command_results.TxnDone(*revisions, reply.succeeded, results)
+            case commands.command_change_COMMAND_COMPACT(revision=revision):
+                return await self._compact(revision, deadline)
+        return await self._change_lease(change, deadline)
+
+    async def _call_txn(self, request: pb.TxnRequest, deadline: float) -> pb.TxnResponse:
+        operations = (*request.success, *request.failure)
+        is_range = [op.HasField("request_range") for op in operations]
+        returns_items = any(is_range) or any(
+            op.request_put.prev_kv or op.request_delete_range.prev_kv for op in operations
+        )
+        for op in operations:
+            self._unused_leases.admit_put(op.request_put)
+        call = self._call_limited if returns_items else self.call
+        reply = await call(methods.READ_TXN if all(is_range) else methods.TXN, request, deadline)
+        for op in request.success if reply.succeeded else request.failure:
+            self._unused_leases.record_put(op.request_put)
+        return reply
+
+    async def _call_limited(
+        self, method: EtcdMethod[Reply], request: Message, deadline: float
+    ) -> Reply:
+        """Make a call that returns items. etcd does not limit their size, so this node must."""
+        # Serializable reads must not wait behind calls that need a leader.
+        async with self._limited_calls[getattr(request, "serializable", False)]:
+            return await self.call(method._replace(is_limited=True), request, deadline)
+
+    async def _change_lease(
+        self, change: commands.command_change, deadline: float
+    ) -> CommandResult:
+        match change:
+            case commands.command_change_COMMAND_LEASE_GRANT(grant=grant):
+                granted = await self._leases.grant(grant, deadline)
+                self._unused_leases.record_grant(grant.lease)
+                return granted
+            case commands.command_change_COMMAND_LEASE_REVOKE(revoked=lease_id):
+                return await self._leases.revoke(lease_id, deadline)
+            case commands.command_change_COMMAND_LEASE_KEEPALIVE(kept=lease_id):
+                return await self._leases.keep_alive(lease_id, deadline)
+        raise TypeError(f"clients cannot send a command of kind {change.kind}")
+
+    async def _compact(self, revision: int, deadline: float) -> command_results.CompactDone:
+        """Delete all revisions before `revision` (0: the newest), also those of other programs."""
+        if not revision:
+            await self._read_revision(deadline)
+            revision = self.revision
+        request = pb.CompactionRequest(revision=to_signed(revision))
+        try:
+            await self.call(methods.COMPACT, request, deadline)
+        except NodeError as error:
+            if error.code != kv.KV_COMPACTED:  # a later revision was compacted before
+                raise
+        self._watches.compacted_revision = max(self.compacted_revision, revision)
+        return command_results.CompactDone()
+
+    # ------------------------------------------------------------------ reads
+
+    async def wait_until_current(self, call: ReadCall, revision: int = 0) -> None:
+        """Learn the newest revision. Raises `RequestError` if `revision` does not exist yet."""
+        await self._read_revision(call.wait_deadline)
+        required_revision = max(call.header.min_revision, revision)
+        if self.revision < required_revision:
+            raise future_revision(required_revision, self.revision)
+        call.age_ms = 0
+
+    async def _read_revision(self, deadline: float) -> None:
+        request = pb.RangeRequest(key=self._prefix.encode(), count_only=True)
+        await self.call(methods.RANGE, request, deadline)
+
+    async def _range(self, call: ReadCall, request: pb.RangeRequest) -> pb.RangeResponse:
+        """Read keys from a state that is as new as the caller requires."""
+        header = call.header
+        request.serializable = header.consistency == kv.KV_SERIALIZABLE and not header.max_age_ms
+        while True:
+            try:
+                send = self._call_limited if request.limit > 1 else self.call
+                reply = await send(methods.RANGE, request, call.wait_deadline)
+                if self.revision < header.min_revision:
+                    raise future_revision(header.min_revision, self.revision)
+            except RequestError as error:
+                if error.code == kv.KV_TOO_LARGE and request.limit > 1:
+                    request.limit //= 2
+                elif error.code == kv.KV_FUTURE_REVISION and request.serializable:
+                    request.serializable = False  # the member may be behind the others
+                else:
+                    raise
+            else:
+                call.age_ms = kv.KV_AGE_UNKNOWN if request.serializable else 0
+                return reply
+
+    def start_get(
+        self,
+        call: ReadCall,
+        key: bytes,
+        revision: int,
+        callback: Callable[[kv.kv_item | RequestError | None], None],
+    ) -> None:
+        """Read a key. `callback` gets the item or the error. Implements `Engine.start_get`."""
+        header = call.header
+        if not key or revision or header.min_revision or header.consistency == kv.KV_SERIALIZABLE:
+            self._start(self.get_later(call, key, revision), callback)
+            return
+        keys = KeySpace(self._prefix, header.name_space)
+
+        def complete(reply: pb.RangeResponse | RequestError) -> None:
+            call.age_ms = 0
+            try:
+                callback(reply if isinstance(reply, RequestError) else _only_item(keys, reply))
+            except RequestError as error:
+                callback(error)
+
+        self._gets.add(JoinedGet(keys.root + key, call.wait_deadline, complete))
+
+    async def get_later(self, call: ReadCall, key: bytes, revision: int) -> kv.kv_item | None:
+        """Read a key at a revision that may not exist yet."""
+        if not key:
+            raise RequestError(kv.KV_INVALID, "the key is empty")
+        keys = KeySpace(self._prefix, call.header.name_space)
+        request = pb.RangeRequest(key=keys.root + key, revision=to_signed(revision))
+        return _only_item(keys, await self._range(call, request))
+
+    async def range(self, call: ReadCall, op: kv.kv_range_op) -> kv.kv_range_ok:
+        """Read a page of a range. It may have fewer items than requested."""
+        if op.want == kv.KV_WANT_NAMESPACES:
+            return await self._namespaces(call, op)
+        keys = KeySpace(self._prefix, call.header.name_space)
+        max_items = self._page_items.pop((keys.root, op.page), FIRST_PAGE_ITEMS)
+        reply = await self._range(call, keys.range(op, max_items))
+        page = keys.page(op, reply)
+        if op.want == kv.KV_WANT_ITEMS and page.next.after:
+            # etcd does not limit the size of a reply, so the size of this page limits the next one.
+            fitting = kv.KV_REPLY_MAX * len(reply.kvs) // reply.ByteSize()
+            self._page_items[keys.root, page.next] = max(min(fitting, DEFAULT_LIMIT), 1)
+            if len(self._page_items) > MAX_UNFINISHED_RANGES:
+                del self._page_items[next(iter(self._page_items))]
+        return page
+
+    async def _namespaces(self, call: ReadCall, op: kv.kv_range_op) -> kv.kv_range_ok:
+        """Return a page of the names of all namespaces but the default one."""
+        root = namespaces_root(self._prefix)
+        # `CLUSTER` is the first one, and not for clients, so begin after it.
+        start = prefix_end(KeySpace(self._prefix, op.page.after or CLUSTER).root)
+        revision, limit = op.page.revision or op.revision, min(op.limit or MAX_LISTED, MAX_LISTED)
+        names: list[bytes] = []
+        while len(names) < limit:
+            request = pb.RangeRequest(
+                key=start,
+                range_end=prefix_end(root),
+                revision=to_signed(revision),
+                keys_only=True,
+                limit=1,
+            )
+            reply = await self._range(call, request)
+            revision = revision or reply.header.revision
+            if not reply.kvs:
+                return namespaces_page(names, revision, more=False)
+            key = reply.kvs[0].key
+            quoted_name, slash, _ = key[len(root) :].partition(b"/")
+            start = prefix_end(root + quoted_name + slash) if slash else key + b"\0"
+            name = unquote_to_bytes(quoted_name)
+            # Skip the keys that another program has put here, and that no namespace has.
+            if key.startswith(KeySpace(self._prefix, name).root):
+                names.append(name)
+        return namespaces_page(names, revision, more=True)
+
+    def start_watch(
+        self,
+        watch: kv.kv_watch_args,
+        position: kv.kv_watch_position,
+        callback: Callable[[kv.kv_watch_ok | RequestError], None],
+    ) -> Callable[[], None]:
+        """Start a long poll, and return the function that ends it. See `Engine.start_watch`."""
+        keys = KeySpace(self._prefix, watch.header.name_space)
+        end: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._start(self._watches.poll(keys, watch, position, end), callback)
+        return partial(future_callback(end), None)
+
+    # ------------------------------------------------------------------ sessions
+
+    async def open_session(self, _: ReadCall) -> kv.kv_session_open_ok:
+        """Reject the call: with data in etcd, a change can be made twice if it is sent twice."""
+        raise RequestError(kv.KV_UNSUPPORTED, "there are no sessions with data in etcd")
+
+
+def _revisions(header: pb.ResponseHeader, *, is_changed: bool) -> tuple[int, int]:
+    """Return the revision that a change has made, or 0, and the one that it has seen."""
+    return (header.revision, header.revision - 1) if is_changed else (0, header.revision)
+
+
+def _only_item(keys: KeySpace, reply: pb.RangeResponse) -> kv.kv_item | None:
+    return keys.item(reply.kvs[0]) if reply.kvs else None

@@ -1,0 +1,166 @@
+"""The leases of an etcd cluster, and the rights that callers need on their keys.
+
+etcd cannot check our policy. So the node reads the keys of a lease before it uses the lease, and
+misses a key that is attached between the two calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote_to_bytes
+from weakref import WeakValueDictionary
+
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
+from kvstore.engine.etcd import client as methods
+from kvstore.engine.etcd.key_space import KeySpace, namespaces_root, to_lease_id
+from kvstore.mvcc.command_results import (
+    LEASE_KEYS_MAX,
+    LeaseGranted,
+    LeaseKept,
+    LeaseRevoked,
+    RequestError,
+)
+from kvstore.mvcc.leases import allows_all, foreign_lease_error
+from kvstore.mvcc.ranges import DEFAULT_LIMIT
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+    from kvstore._generated import command as commands
+    from kvstore.engine.etcd.client import EtcdClient
+    from kvstore.engine.interface import ReadCall
+
+MAX_LISTED: Final = 100
+"""Maximum number of leases in a reply. Each needs a call to etcd."""
+
+MAX_CHECKS: Final = 8
+"""Maximum number of checks in flight for callers with the same rights. Each reads many keys."""
+
+
+class EtcdLeases:
+    """The leases of etcd. `call` sends a request. All methods may raise `RequestError`."""
+
+    def __init__(
+        self, client: EtcdClient, call: Callable[..., Awaitable[Any]], prefix: str
+    ) -> None:
+        self._client = client
+        self._call = call
+        self._prefix = prefix
+        self._check_slots: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
+
+    async def grant(self, grant: commands.command_lease_grant, deadline: float) -> LeaseGranted:
+        """Create a lease. etcd counts its time in whole seconds."""
+        lease_id, seconds = to_lease_id(grant.lease, kv.KV_INVALID), -(-grant.ttl_ms // 1000)
+        request = pb.LeaseGrantRequest(ID=lease_id, TTL=seconds)
+        reply = await self._call(methods.LEASE_GRANT, request, deadline)
+        return LeaseGranted(reply.ID, reply.TTL * 1000)
+
+    async def revoke(self, lease: int, deadline: float) -> LeaseRevoked:
+        """End a lease, unless it has keys of other programs."""
+        keys = (await self._time_to_live(lease, deadline)).keys
+        if not self._are_ours(keys):
+            text = f"lease {lease} has keys outside of kvd's --prefix; use etcdctl lease revoke"
+            raise RequestError(kv.KV_DENIED, text)
+        request = pb.LeaseRevokeRequest(ID=to_lease_id(lease))
+        reply = await self._call(methods.LEASE_REVOKE, request, deadline)
+        return LeaseRevoked(reply.header.revision if keys else 0, len(keys))
+
+    async def keep_alive(self, lease: int, deadline: float) -> LeaseKept:
+        """Renew a lease."""
+        request = pb.LeaseKeepAliveRequest(ID=to_lease_id(lease))
+        # The lease could end before the health check finds a frozen member.
+        reply = await self._client.call_urgently(methods.KEEP_ALIVE, request, deadline)
+        if not reply.TTL:
+            raise unknown_lease(lease)
+        return LeaseKept(reply.TTL * 1000)
+
+    async def ttl(
+        self, call: ReadCall, arg: kv.kv_lease_ttl_args, rights: commands.command_rights | None
+    ) -> kv.kv_lease_ttl_ok:
+        """Return the time that a lease has left, and its keys in the caller's namespace."""
+        if rights is None:
+            reply = await self._time_to_live(arg.lease, call.wait_deadline, keys=arg.keys)
+        elif allowed_reply := await self._read_if_allowed(arg.lease, rights, call.wait_deadline):
+            reply = allowed_reply
+        else:
+            raise foreign_lease_error(arg.lease)
+        if reply.TTL < 0:
+            raise unknown_lease(arg.lease)
+        call.age_ms = 0
+        root = KeySpace(self._prefix, call.header.name_space).root
+        keys = sorted(key[len(root) :] for key in reply.keys if key.startswith(root))
+        keys = [key for key in keys if key > arg.after]
+        page = tuple(map(kv.kv_lease_key, keys[:DEFAULT_LIMIT]))
+        more = len(keys) > DEFAULT_LIMIT
+        return kv.kv_lease_ttl_ok(reply.grantedTTL * 1000, reply.TTL * 1000, page, more)
+
+    async def list_after(
+        self, call: ReadCall, after: int, rights: commands.command_rights | None
+    ) -> kv.kv_lease_list_ok:
+        """Return leases with higher ids than `after`, also those of other programs."""
+        deadline = call.wait_deadline
+        listing = await self._call(methods.LEASES, pb.LeaseLeasesRequest(), deadline)
+        call.age_ms = 0
+        infos: list[kv.kv_lease_info] = []
+        for lease_id in sorted(lease.ID for lease in listing.leases if after < lease.ID):
+            if len(infos) == MAX_LISTED:
+                return kv.kv_lease_list_ok(tuple(infos), more=True)
+            reply = await (
+                self._time_to_live(lease_id, deadline, keys=False)
+                if rights is None
+                else self._read_if_allowed(lease_id, rights, deadline)
+            )
+            if reply is not None and reply.TTL >= 0:  # it has not ended since
+                infos.append(kv.kv_lease_info(lease_id, reply.grantedTTL * 1000, reply.TTL * 1000))
+        return kv.kv_lease_list_ok(tuple(infos), more=False)
+
+    async def authorise(
+        self, leases: Iterable[int], rights: commands.command_rights, deadline: float
+    ) -> None:
+        """Raise `RequestError` (KV_DENIED) unless `rights` include all keys of these leases."""
+        for lease in leases:
+            if await self._read_if_allowed(lease, rights, deadline) is None:
+                raise foreign_lease_error(lease)
+
+    async def _read_if_allowed(
+        self, lease: int, rights: commands.command_rights, deadline: float
+    ) -> pb.LeaseTimeToLiveResponse | None:
+        """Return a lease with its keys, or None unless `rights` include them all."""
+        async with self._check_slots.setdefault(rights, asyncio.Semaphore(MAX_CHECKS)):
+            request = pb.LeaseTimeToLiveRequest(ID=to_lease_id(lease), keys=True)
+            # As for a renewal, the lease could end while a frozen member does not answer.
+            reply = await self._client.call_urgently(methods.TIME_TO_LIVE, request, deadline)
+        is_allowed = (
+            len(reply.keys) <= LEASE_KEYS_MAX  # etcd has no limit, but the check takes time
+            and self._are_ours(reply.keys)
+            and allows_all(rights, sorted(map(self._split_key, reply.keys)))
+        )
+        return reply if is_allowed else None
+
+    def _are_ours(self, keys: Sequence[bytes]) -> bool:
+        roots = self._prefix.encode(), namespaces_root(self._prefix)
+        return all(key.startswith(roots) for key in keys)
+
+    def _split_key(self, etcd_key: bytes) -> tuple[bytes, bytes]:
+        """Return the key and the namespace for one of our keys in etcd."""
+        root = self._prefix.encode()
+        if etcd_key.startswith(root):
+            return etcd_key[len(root) :], b""
+        name, _, key = etcd_key.removeprefix(namespaces_root(self._prefix)).partition(b"/")
+        return key, unquote_to_bytes(name)
+
+    async def _time_to_live(
+        self, lease: int, deadline: float, *, keys: bool = True
+    ) -> pb.LeaseTimeToLiveResponse:
+        request = pb.LeaseTimeToLiveRequest(ID=to_lease_id(lease), keys=keys)
+        reply: pb.LeaseTimeToLiveResponse = await self._call(
+            methods.TIME_TO_LIVE, request, deadline
+        )
+        return reply
+
+
+def unknown_lease(lease: int) -> RequestError:
+    """Return the error for a lease that does not exist."""
+    return RequestError(kv.KV_LEASE_UNKNOWN, f"lease {lease} does not exist; it may have expired")

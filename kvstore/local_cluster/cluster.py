@@ -1,0 +1,414 @@
+"""Functions that start, stop and wipe a local cluster, and read its state."""
+
+from __future__ import annotations
+
+import errno
+import shutil
+import sys
+import time
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvstore._generated import kv
+from kvstore.client import reads
+from kvstore.client.admin import prove_cluster_key
+from kvstore.client.connect import parse_store_arguments
+from kvstore.client.sync_driver import FlowDriver
+from kvstore.engine.cluster.peers.cluster_key import ClusterKeyError, default_key_file, read_key
+from kvstore.errors import KvError
+from kvstore.local_cluster.directory import ClusterError, ClusterMismatchError, create_certificates
+from kvstore.service.status import STATUS_PAGE
+from rpcgen_py.runtime.address import Address
+from rpcgen_py.runtime.errors import RpcError
+from rpcgen_py.runtime.rpcbind.client import Rpcbind, parse_universal
+from rpcgen_py.runtime.rpcbind.locate import PORT as RPCBIND_PORT
+from rpcgen_py.runtime.transport.listeners import bind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from socket import socket
+
+    from kvstore.client.results import StatusReply
+    from kvstore.local_cluster.directory import ClusterDirectory, LocalNode
+    from rpcgen_py.runtime.transport.connection import Connection
+
+FIRST_PORT: Final = 9001
+MAX_NODES: Final = 9
+
+_STATUS_PORT_OFFSET: Final = 100
+"""Offset from a node's port to the preferred port of its status page."""
+
+GRACE: Final = 30.0
+"""Seconds that a node gets to stop before it is killed. It may have to save deleted files first."""
+
+
+class StartOptions(NamedTuple):
+    """Options for `start`.
+
+    If `nodes` or `port` is None, the default is used. Port 0 picks free ports.
+    """
+
+    nodes: int | None = None
+    port: int | None = None
+    tls: bool = False
+    """Create certificates for a new cluster, and encrypt its connections."""
+    rpcbind: bool = False
+    """Let the nodes register with this host's rpcbind."""
+    kvd: Sequence[str] = ()
+    """Extra `kvd` options for each node."""
+    under: Sequence[str] = ()
+    """A command to run each node under, such as `taskset -c 1`."""
+    timeout: float = 30.0
+    """Seconds to wait for a leader."""
+    key_file: Path | None = None
+    """The file with the cluster key, if it is not the default one."""
+
+
+class NodeState(NamedTuple):
+    """The state of a node. If it did not reply, `reply` is None and `error` is the reason.
+
+    `latency` is the time in seconds that a call took.
+    """
+
+    node: LocalNode
+    pid: int | None
+    reply: StatusReply | None
+    latency: float
+    error: str
+
+
+def start(
+    directory: ClusterDirectory, options: StartOptions, report: Callable[[str], None]
+) -> list[LocalNode]:
+    """Start the nodes that are not running, wait for a leader, and return the nodes.
+
+    This creates the cluster if there is none, and skips nodes that were removed from it. `report`
+    is called with progress messages. If the call fails with `ClusterError` or is interrupted, it
+    stops the nodes that it started.
+    """
+    with directory.locked(), ExitStack() as stack:
+        sockets: dict[int, list[socket]] = {}  # by port
+        if not directory.exists():
+            directory.check_unused()
+            count, port = options.nodes or 3, options.port
+            sockets = stack.enter_context(
+                listen(range(port, port + count))
+                if port
+                else listen_on_free_ports(FIRST_PORT if port is None else 0, count)
+            )
+            if options.tls:
+                create_certificates(directory.certificates)
+            directory.create(list(sockets))
+        nodes = _current_members(_load_nodes(directory, options), report)
+        stopped = [node for node in nodes if node.pid() is None]
+        sockets = sockets or stack.enter_context(listen(node.port for node in stopped))
+        started_nodes: list[LocalNode] = []
+        try:
+            for node in stopped:
+                report(f"starting node {node.id} at {node.address}")
+                started_nodes.append(node)
+                peers = [peer for peer in nodes if peer != node]
+                launch(node, sockets[node.port], peers, options)
+            nodes = _await_leader(nodes, options, report)
+            if options.rpcbind:
+                _report_registration(nodes, report)
+        except BaseException:
+            for node in started_nodes:
+                _stop_node(node)
+            raise
+        return nodes
+
+
+@contextmanager
+def listen(ports: Iterable[int], host: str = "localhost") -> Iterator[dict[int, list[socket]]]:
+    """Listen on ports of this host; 0 means any free one. Yield the sockets of each port.
+
+    The nodes inherit the sockets. So no other program can take a port before its node has started,
+    and every client of the port reaches this node. Raises `ClusterError` if a port is taken.
+    """
+    with ExitStack() as stack:
+        sockets = {}
+        for port in ports:
+            try:
+                listeners = bind(Address("tcp", host, port))
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise ClusterError(str(error)) from None
+                raise ClusterError(
+                    f"port {port}: already in use; stop the program or the cluster that listens "
+                    "there, or start a new cluster with another --port and --dir"
+                ) from None
+            bound_port = listeners[0].address.port
+            sockets[bound_port] = [stack.enter_context(listener.socket) for listener in listeners]
+        yield sockets
+
+
+@contextmanager
+def listen_on_free_ports(
+    first: int, count: int = 1, host: str = "localhost"
+) -> Iterator[dict[int, list[socket]]]:
+    """Listen on consecutive ports from `first`, or on any free ports if one is taken."""
+    with ExitStack() as stack:
+        try:
+            # If `first` is 0, each port is 0, which means any free one.
+            preferred_ports = [first and first + i for i in range(count)]
+            sockets = stack.enter_context(listen(preferred_ports, host))
+        except ClusterError:
+            sockets = stack.enter_context(listen([0] * count, host))
+        yield sockets
+
+
+def free_ports(count: int, preferred: int = 0) -> list[int]:
+    """Return free ports, consecutive from `preferred` if possible.
+
+    Another program may take them before you do.
+    """
+    with listen_on_free_ports(preferred, count) as sockets:
+        return list(sockets)  # its keys are the ports
+
+
+def _current_members(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> list[LocalNode]:
+    """Return the nodes that belong to the cluster, and report those that were removed."""
+    members = []
+    for node in nodes:
+        if node.is_removed:
+            report(f"{_removal_message(node)}, so it is not started")
+        else:
+            members.append(node)
+    if not members:
+        raise ClusterError("all nodes were removed from their cluster; choose another --dir")
+    return members
+
+
+def _removal_message(node: LocalNode) -> str:
+    return f"node {node.id} was removed from its cluster"
+
+
+def _load_nodes(directory: ClusterDirectory, options: StartOptions) -> list[LocalNode]:
+    nodes = directory.nodes()
+    if options.nodes not in {None, len(nodes)}:
+        raise ClusterMismatchError(
+            f"{directory.path}: already contains a {len(nodes)}-node cluster; choose another "
+            "--dir for a new one"
+        )
+    if options.tls and not directory.certificates.exists():
+        raise ClusterMismatchError(
+            f"{directory.path}: already contains a cluster without TLS; choose another --dir for a "
+            "new one"
+        )
+    if options.port and options.port != nodes[0].port:
+        raise ClusterMismatchError(
+            f"{directory.path}: already contains a cluster on port {nodes[0].port}; choose another "
+            "--dir for a new one"
+        )
+    return nodes
+
+
+def kvd_program() -> str:
+    """Return the path of `kvd`, preferably the one that was installed with this kvctl.
+
+    Raises `ClusterError` if there is none.
+    """
+    installed_program = Path(sys.executable).with_name("kvd")
+    program = str(installed_program) if installed_program.exists() else shutil.which("kvd")
+    if program is None:
+        raise ClusterError("kvd: command not found; add the directory that has it to PATH")
+    return program
+
+
+def launch(
+    node: LocalNode, sockets: Sequence[socket], peers: Iterable[LocalNode], options: StartOptions
+) -> None:
+    """Start a node that serves these sockets. Raises `ClusterError`."""
+    node.directory.mkdir(exist_ok=True)
+    command = [
+        *options.under,
+        kvd_program(),
+        f"--id={node.id}",
+        *(f"--listen=fd://{listener.fileno()}" for listener in sockets),
+        f"--advertise={node.address}",
+        f"--data-dir={node.data}",
+        *([] if options.rpcbind else ["--no-rpcbind"]),
+    ]
+    if addresses := [f"{peer.id}@{peer.address}" for peer in peers]:
+        command.append(f"--peers={','.join(addresses)}")
+    if options.key_file is not None:
+        command.append(f"--cluster-key-file={options.key_file.absolute()}")
+    if (tls := node.tls("node")) is not None:
+        command += [f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}"]
+    with listen_on_free_ports(
+        min(node.port + _STATUS_PORT_OFFSET, 65535), host="127.0.0.1"
+    ) as status_sockets:
+        ((status_socket,),) = status_sockets.values()  # one port, with one socket
+        command += [f"--http-port=fd://{status_socket.fileno()}", *options.kvd]
+        try:
+            node.launch(command, (*sockets, status_socket))
+        except OSError as error:
+            raise ClusterError(f"node {node.id} cannot be started: {error}") from None
+
+
+def _await_leader(
+    nodes: Sequence[LocalNode], options: StartOptions, report: Callable[[str], None]
+) -> list[LocalNode]:
+    """Wait until the nodes have a leader. Return the nodes that are still members."""
+    start_time, timeout = time.monotonic(), options.timeout
+    report("waiting for a leader")
+    while True:
+        exited_nodes = [node for node in nodes if node.pid() is None]
+        # A removed node writes a marker in its directory before it exits.
+        nodes = _current_members(nodes, report)
+        for node in exited_nodes:
+            if node in nodes:
+                raise ClusterError(f"node {node.id} exited: {_last_log_line(node)}; see {node.log}")
+        states = node_states(nodes, timeout=1.0, key_file=options.key_file)
+        leader = _agreed_leader(states)
+        urls = [_status_page_url(state.reply) for state in states if state.reply is not None]
+        if leader is not None and all(urls):  # a starting node reports its status page last
+            duration = time.monotonic() - start_time
+            ready = f"{len(nodes)} nodes are" if len(nodes) > 1 else "1 node is"
+            report(
+                f"{ready} ready after {duration:.1f} s; node {leader.header.node_id} is the leader"
+            )
+            report(f"status page: {_status_page_url(leader)}")
+            endpoints = ",".join(url.removeprefix("http://").rstrip("/") for url in urls)
+            tls = nodes[0].tls("client")
+            files = f" --cacert={tls.ca} --cert={tls.cert} --key={tls.key}" if tls else ""
+            report(f"for etcd's clients: etcdctl --endpoints={endpoints}{files} put mykey hello")
+            return nodes
+        if time.monotonic() - start_time > timeout:
+            missing = [f"node {state.node.id}" for state in states if state.reply is None]
+            reason = f"{', '.join(missing)} did not reply" if missing else "the nodes do not agree"
+            raise ClusterError(f"no leader in {timeout:g} s: {reason}; see {nodes[0].log}")
+        time.sleep(0.05)
+
+
+def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> None:
+    """Ask rpcbind for the store, as a C program does, and report the result if rpcbind runs."""
+    try:
+        with Rpcbind(Address("tcp", "127.0.0.1", RPCBIND_PORT), timeout=1.0) as rpcbind:
+            address = rpcbind.get_address(kv.KV_V1.program, kv.KV_V1.number, "tcp")
+    except RpcError:
+        return
+    port = address and parse_universal(address)[1]
+    if any(node.port == port for node in nodes):
+        if nodes[0].tls("client") is None:
+            report('registered with rpcbind: C programs find the cluster at "localhost"')
+        else:
+            report("registered with rpcbind, but C programs have no TLS, and will be rejected")
+    else:
+        reason = f"another server is, at port {port}" if port else f"see {nodes[0].log}"
+        report(f"not registered with rpcbind: {reason}; C programs must name the port")
+
+
+def _status_page_url(reply: StatusReply) -> str:
+    """Return the URL of a node's status page, "" if it has none yet."""
+    return next((entry.value for entry in reply.status.properties if entry.name == STATUS_PAGE), "")
+
+
+def _agreed_leader(states: Sequence[NodeState]) -> StatusReply | None:
+    """Return the leader's reply if all nodes reply and agree on the leader."""
+    replies = [state.reply for state in states if state.reply is not None]
+    leaders = [reply for reply in replies if reply.status.role == kv.KV_LEADER]
+    leader_ids = [reply.status.leader.id for reply in replies]
+    if len(leaders) != 1 or leader_ids != [leaders[0].header.node_id] * len(states):
+        return None
+    return leaders[0]
+
+
+def _last_log_line(node: LocalNode) -> str:
+    try:
+        with node.log.open("rb") as log:
+            log.seek(max(0, node.log.stat().st_size - 4096))
+            lines = log.read().decode(errors="replace").split("\n")
+    except OSError:
+        lines = []
+    return next((line for line in reversed(lines) if line.strip()), "no output")
+
+
+def node_states(
+    nodes: Sequence[LocalNode], *, timeout: float, key_file: Path | None = None
+) -> list[NodeState]:
+    """Return the state of each node, waiting up to `timeout` seconds for each.
+
+    If the policy denies this, use the cluster key in `key_file`, or else the default one.
+    """
+    return [_state(node, timeout, key_file or default_key_file()) for node in nodes]
+
+
+def _prove_key(key_file: Path, connection: Connection, timeout: float) -> bool:
+    """Become an operator on this connection. Return False if the key is unreadable or wrong."""
+    try:
+        key = read_key(key_file)
+    except (ClusterKeyError, OSError):
+        return False
+    return prove_cluster_key(
+        key, lambda procedure, packed: connection.call(procedure, packed, timeout)
+    )
+
+
+def _state(node: LocalNode, timeout: float, key_file: Path | None) -> NodeState:
+    pid = node.pid()
+    if node.is_removed:
+        return NodeState(node, pid, reply=None, latency=0.0, error=_removal_message(node))
+    if pid is None:
+        return NodeState(node, pid=None, reply=None, latency=0.0, error="stopped")
+    start_time = time.monotonic()
+    try:
+        addresses, _, settings = parse_store_arguments(node.address, tls=node.tls("client"))
+        if key_file is not None:
+            settings = settings._replace(gain_permission=partial(_prove_key, key_file))
+        with closing(FlowDriver(addresses, settings)) as driver:
+            driver.run(reads.status(), timeout)  # connect first, so that it is not timed
+            start_time = time.monotonic()
+            reply = driver.run(reads.status(), timeout)
+    except KvError as error:
+        return NodeState(node, pid, reply=None, latency=0.0, error=str(error))
+    return NodeState(node, pid, reply, time.monotonic() - start_time, error="")
+
+
+def stop(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
+    """Stop all nodes. Raises `ClusterError`."""
+    nodes = directory.nodes()
+    with directory.locked():
+        if not any(node.pid() for node in nodes):
+            report(f"{directory.path}: no node is running; for another cluster, add --dir")
+        _stop(nodes, report)
+
+
+def _stop(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> None:
+    for node in nodes:
+        if node.pid() is None:
+            node.pid_file.unlink(missing_ok=True)
+            continue
+        report(f"stopping node {node.id}")
+        if not _stop_node(node):
+            report(f"node {node.id} did not stop in {GRACE:g} s and was killed; nothing is lost")
+
+
+def _stop_node(node: LocalNode) -> bool:
+    try:
+        is_graceful = node.stop(GRACE)
+    except PermissionError:
+        raise ClusterError(f"node {node.id} is run by another user") from None
+    node.pid_file.unlink(missing_ok=True)
+    return is_graceful
+
+
+def wipe(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
+    """Stop all nodes and delete their files. Raises `ClusterError`, also for a restored cluster."""
+    nodes = directory.nodes()
+    if any(node.is_restored for node in nodes):
+        raise ClusterError(
+            f"{directory.path}: has restored data, and wipe deletes only what kvctl cluster start "
+            f"created; run kvctl cluster stop --dir={quote(str(directory.path))}, and delete the "
+            "directory yourself if you no longer need the data"
+        )
+    with directory.locked():
+        _stop(nodes, report)
+        leftovers = directory.remove()
+    report(f"removed the cluster in {directory.path}")
+    for path in leftovers:
+        report(f"kept {path}, which has files that the cluster did not create")

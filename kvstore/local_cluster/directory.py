@@ -1,0 +1,351 @@
+"""The directory of a local cluster, its processes, and its certificates.
+
+DIR/cluster.json                  the nodes and their ports
+DIR/lock                          held while the cluster is started, stopped or wiped
+DIR/node-1/data/                  the node's data
+DIR/node-1/kvd.log                the node's output
+DIR/node-1/kvd.pid                the pid of the node's process, which keeps this file locked
+
+In a cluster that `kvctl snapshot restore` or `repair` wrote, DIR/node-1 itself has the node's data.
+
+If the cluster uses TLS, there are also certificates, created with `openssl`:
+
+DIR/tls/ca.crt                    a new CA. Its key is deleted, so it signs nothing else
+DIR/tls/node.crt, node.key        for the nodes, valid for localhost
+DIR/tls/client.crt, client.key    for kvctl and other clients
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import shutil
+import signal
+import subprocess
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from kvstore.config import CLAIMED_MARKER, JOINING_MARKER, REMOVED_MARKER, state_directory
+from kvstore.local_cluster.cluster_file import CLUSTER_FILE, read_ports, write_ports
+from kvstore.storage.directory import FILE_NAMES, IDENTITY, DirectoryLock
+from kvstore.storage.errors import DirectoryLockedError, directory_error_message
+from rpcgen_py.runtime.tls import TlsOptions
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from socket import socket
+
+TLS_DIRECTORY: Final = "tls"
+_TLS_FILES: Final = ("ca.crt", "node.crt", "node.key", "client.crt", "client.key")
+
+_DATA_DIRECTORIES: Final = ("wal", "snapshots")
+_DATA_FILES: Final = (
+    *FILE_NAMES,
+    *(f"{name}.new" for name in FILE_NAMES),
+    *(REMOVED_MARKER, JOINING_MARKER, CLAIMED_MARKER),
+)
+"""With `_DATA_DIRECTORIES`, all that a node creates in its data directory."""
+
+_RESERVED_NAME: Final = re.compile(rf"node-\d+|{TLS_DIRECTORY}|{IDENTITY}")
+"""Matches the names that a cluster uses, and the file that marks a node's data directory."""
+
+
+class ClusterError(Exception):
+    """The error for a failed operation on a local cluster. The message says what to do."""
+
+
+class ClusterMismatchError(ClusterError):
+    """The error for a directory that contains a cluster with other options, or other data."""
+
+
+def default_directory() -> Path | None:
+    """Return the default directory for a cluster; None for a user without a home directory."""
+    directory = state_directory()
+    return None if directory is None else directory / "cluster"
+
+
+class ClusterDirectory:
+    """The directory of a cluster. It need not exist."""
+
+    def __init__(self, path: Path) -> None:
+        """Store the path without accessing the file system."""
+        self.path = path.absolute()
+        self.certificates = self.path / TLS_DIRECTORY
+        self._cluster_file = self.path / CLUSTER_FILE
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Keep others from starting or stopping the cluster. Raises `ClusterError`."""
+        try:
+            self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
+            file = (self.path / "lock").open("ab")
+        except OSError as error:
+            raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
+        with file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise ClusterError(
+                    f"{self.path}: in use by another kvctl; try again when that has finished"
+                ) from None
+            yield
+
+    def exists(self) -> bool:
+        """Return whether there is a cluster."""
+        return self._cluster_file.exists()
+
+    def nodes(self) -> list[LocalNode]:
+        """Return the nodes of the cluster. Raises `ClusterError` if there is none."""
+        try:
+            return [self._node(node_id, port) for node_id, port in read_ports(self.path).items()]
+        except FileNotFoundError:
+            raise ClusterError(
+                f"{self.path}: no cluster there; create one with kvctl cluster start"
+            ) from None
+        except (ValueError, KeyError, TypeError):
+            raise ClusterError(
+                f"{self._cluster_file}: damaged, or not written by kvctl. If this is a local "
+                "cluster, its data is intact; write the file again, with an entry for each "
+                "directory node-ID: "
+                '{"nodes": [{"id": 1, "port": 9001}, ...]}'
+            ) from None
+
+    def check_unused(self) -> None:
+        """Raise `ClusterMismatchError` if a new cluster would take over or hide existing data."""
+        for name in sorted(path.name for path in self.path.iterdir()):
+            if _RESERVED_NAME.fullmatch(name):
+                raise ClusterMismatchError(
+                    f"{self.path}: contains {name}, which is not part of a local cluster; move it "
+                    "away, choose another --dir, or start existing nodes with kvd --data-dir"
+                )
+
+    def create(self, ports: Sequence[int]) -> list[LocalNode]:
+        """Create a cluster with a node for each port, and return the nodes."""
+        nodes = [self._node(node_id, port) for node_id, port in enumerate(ports, 1)]
+        write_ports(self.path, {node.id: node.port for node in nodes})
+        for node in nodes:
+            node.directory.mkdir()
+        return nodes
+
+    def remove(self) -> list[Path]:
+        """Delete everything that the cluster created, and then the directory if it is empty.
+
+        Return the cluster's subdirectories that remain, because they have other files.
+        """
+        nodes = self.nodes()
+        try:
+            _remove_data([node.data for node in nodes if node.data.exists()])
+            for node in nodes:
+                _remove_files(node.directory, (node.log.name, node.pid_file.name))
+            if all((self.certificates / name).exists() for name in _TLS_FILES):
+                _remove_files(self.certificates, _TLS_FILES)
+            is_own_lock = not (self.path / "lock").stat().st_size
+            _remove_files(self.path, (CLUSTER_FILE, "lock") if is_own_lock else (CLUSTER_FILE,))
+        except DirectoryLockedError as error:
+            raise ClusterError(str(error)) from None
+        except OSError as error:
+            raise ClusterError(
+                f"{error.filename or self.path}: cannot be deleted; check its permissions"
+            ) from None
+        subdirectories = (*(node.directory for node in nodes), self.certificates)
+        return [directory for directory in subdirectories if directory.exists()]
+
+    def _node(self, node_id: int, port: int) -> LocalNode:
+        if not (isinstance(node_id, int) and isinstance(port, int)):
+            raise TypeError(node_id, port)
+        return LocalNode(node_id, port, self.path / f"node-{node_id}")
+
+
+def _remove_data(directories: Sequence[Path]) -> None:
+    """Delete the nodes' data, or nothing if a node that was started by hand uses some of it."""
+    for directory in directories:
+        DirectoryLock(directory).close()
+    for directory in directories:
+        for name in _DATA_DIRECTORIES:
+            if (directory / name).is_dir() and not (directory / name).is_symlink():
+                shutil.rmtree(directory / name)
+        _remove_files(directory, _DATA_FILES)
+
+
+def _remove_files(directory: Path, names: Sequence[str]) -> None:
+    """Delete some files of a directory, and then the directory if it is empty."""
+    for name in names:
+        (directory / name).unlink(missing_ok=True)
+    with suppress(OSError):  # there are other files in it
+        directory.rmdir()
+
+
+class LocalNode(NamedTuple):
+    """A node of a local cluster, with its own subdirectory of the cluster's directory."""
+
+    id: int
+    port: int
+    directory: Path
+
+    @property
+    def address(self) -> str:
+        """The address for clients."""
+        return f"localhost:{self.port}"
+
+    @property
+    def data(self) -> Path:
+        """The data directory."""
+        return self.directory if self.is_restored else self.directory / "data"
+
+    @property
+    def is_restored(self) -> bool:
+        """True if the node's directory is itself a data directory, as after a restore."""
+        own_identity = self.directory / "data" / IDENTITY
+        return (self.directory / IDENTITY).exists() and not own_identity.exists()
+
+    @property
+    def log(self) -> Path:
+        """The file with the node's output."""
+        return self.directory / "kvd.log"
+
+    @property
+    def pid_file(self) -> Path:
+        """The file that identifies the node's process."""
+        return self.directory / "kvd.pid"
+
+    @property
+    def is_removed(self) -> bool:
+        """True if the node knows that it was removed from its cluster."""
+        return (self.data / REMOVED_MARKER).exists()
+
+    def tls(self, holder: Literal["node", "client"]) -> TlsOptions | None:
+        """Return the TLS options for a node or a client, or None if the cluster has no TLS."""
+        directory = self.directory.parent / TLS_DIRECTORY
+        if not directory.exists():
+            return None
+        prefix = str(directory / holder)
+        return TlsOptions(ca=str(directory / "ca.crt"), cert=f"{prefix}.crt", key=f"{prefix}.key")
+
+    def pid(self) -> int | None:
+        """Return the id of the node's process, or None if it is not running."""
+        try:
+            pid_file = self.pid_file.open(encoding="ascii")
+        except FileNotFoundError:
+            return self._find_process()
+        with pid_file:
+            try:
+                fcntl.flock(pid_file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return int(pid_file.read() or 0) or None  # empty while `launch` starts the process
+        return None
+
+    def _find_process(self) -> int | None:
+        """Return the id of a process that `launch` started, although `pid_file` was deleted."""
+        deleted_file = f"{os.path.realpath(self.pid_file)} (deleted)"  # see proc_pid_fd(5)
+        option = f"\0--advertise={self.address}\0".encode()
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):  # it has ended, or belongs to another user
+                if option in (process / "cmdline").read_bytes():
+                    for descriptor in (process / "fd").iterdir():
+                        with suppress(OSError):  # it was closed meanwhile
+                            if str(descriptor.readlink()) == deleted_file:
+                                return int(process.name)
+        return None
+
+    def launch(self, command: Sequence[str], sockets: Sequence[socket] = ()) -> None:
+        """Start the node's process in its own session. Raises `OSError` if that is impossible.
+
+        The process takes over `sockets`. It inherits a lock on `pid_file`, which the kernel
+        releases when the process ends, even by SIGKILL.
+        """
+        with self.log.open("ab") as output, self.pid_file.open("w", encoding="ascii") as pid_file:
+            fcntl.flock(pid_file, fcntl.LOCK_EX)
+            child = subprocess.Popen(  # noqa: S603 (a command of this project, no shell)
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+                pass_fds=[pid_file.fileno(), *(listener.fileno() for listener in sockets)],
+            )
+            pid_file.write(str(child.pid))
+        for listener in sockets:
+            listener.close()
+        child.returncode = 0  # keeps Popen from waiting for the process, which outlives this one
+
+    def stop(self, grace: float) -> bool:
+        """Stop the process with SIGTERM and, after `grace` seconds, with SIGKILL.
+
+        Return False if it had to be killed. Raises `PermissionError` if this user may not stop it.
+        """
+        # Not every build of Python has `os.pidfd_open`. But while the lock on `pid_file` is held,
+        # the pid cannot have been reused.
+        pid = self.pid()
+        for number, timeout in ((signal.SIGTERM, grace), (signal.SIGKILL, 5.0)):
+            if pid is None or self.pid() != pid:
+                return True
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+            deadline = time.monotonic() + timeout
+            while self.pid() == pid and time.monotonic() < deadline:
+                time.sleep(0.01)
+        return False
+
+
+_OPENSSL_CONFIG: Final = b"""\
+[req]
+distinguished_name = subject
+prompt = no
+[subject]
+commonName = replaced by -subj
+[authority]
+basicConstraints = critical, CA:true
+keyUsage = critical, keyCertSign
+subjectKeyIdentifier = hash
+[holder]
+basicConstraints = critical, CA:false
+subjectAltName = DNS:localhost, IP:127.0.0.1, IP:::1
+subjectKeyIdentifier = hash
+authorityKeyIdentifier = keyid
+"""
+
+_VALID_DAYS: Final = 3650
+
+
+def create_certificates(directory: Path) -> None:
+    """Create the directory `tls` of a cluster. Raises `ClusterError`, `OSError`."""
+    with TemporaryDirectory(dir=directory.parent, prefix=".tls-") as draft:
+        path = Path(draft)
+        _create_certificate(path, "ca", "authority")
+        _create_certificate(path, "node", "holder", "-CA", "ca.crt", "-CAkey", "ca.key")
+        _create_certificate(path, "client", "holder", "-CA", "ca.crt", "-CAkey", "ca.key")
+        (path / "ca.key").unlink()
+        directory.mkdir(mode=0o700, exist_ok=True)
+        for file in path.iterdir():
+            file.replace(directory / file.name)
+
+
+def _create_certificate(directory: Path, name: str, extensions: str, *signer: str) -> None:
+    """Create `name`.crt and `name`.key.
+
+    `extensions` is a section of `_OPENSSL_CONFIG`. `signer` holds the openssl options that name the
+    CA. Without them, the certificate is self-signed.
+    """
+    command = (
+        *("openssl", "req", "-x509", "-config", "/dev/stdin", "-extensions", extensions),
+        *("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
+        *("-subj", f"/CN={name}", "-days", str(_VALID_DAYS)),
+        *("-keyout", f"{name}.key", "-out", f"{name}.crt", *signer),
+    )
+    try:
+        subprocess.run(  # noqa: S603 (a fixed command, no shell)
+            command, cwd=directory, input=_OPENSSL_CONFIG, capture_output=True, check=True
+        )
+    except (FileNotFoundError, PermissionError):  # the latter if a directory in PATH is private
+        raise ClusterError(
+            "--tls needs the program openssl, which is missing; install the package openssl"
+        ) from None
+    except subprocess.CalledProcessError as error:
+        reason = error.stderr.decode(errors="replace").strip().splitlines()[-1:]
+        raise ClusterError(
+            f"openssl cannot create a certificate, which needs version 3: {''.join(reason)}"
+        ) from None

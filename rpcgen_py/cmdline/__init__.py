@@ -1,0 +1,1 @@
+"""The parser, options and output that all commands share."""

@@ -1,0 +1,113 @@
+"""Both ends of calls from a server to its client, for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, ParamSpec, TypeVar
+
+from rpcgen_py.runtime.record_marking import RecordError
+from rpcgen_py.runtime.server_core import Call, ServerConnection, ServerCore
+from rpcgen_py.runtime.transport.aio.handlers import DEFERRED, HandlerRunner
+from rpcgen_py.runtime.transport.backchannel import SMALL_CALLS, BackchannelBase
+from rpcgen_py.runtime.transport.connection import (
+    AsyncConnection,
+    clamp_delay,
+)
+from rpcgen_py.runtime.transport.limits import Limits
+from rpcgen_py.runtime.transport.sockets import connected_peer
+from rpcgen_py.runtime.transport.wrapped_connection import AsyncWrappedConnection
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Callable
+
+    from rpcgen_py.runtime.address import Transport
+    from rpcgen_py.runtime.program import Procedure
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class AsyncBackchannel(BackchannelBase, AsyncConnection):
+    """The backchannel of an asyncio server."""
+
+    def with_hooks(self) -> AsyncConnection:
+        """Return this connection with the server's hooks around its calls."""
+        connection = self._connection
+        if not connection.hooks:
+            return self
+        return AsyncWrappedConnection(self, self._core, connection.peer, connection.hooks)
+
+    async def call(
+        self,
+        procedure: Procedure[..., R],
+        args: bytes,
+        timeout: float | None = None,  # noqa: ASYNC109 (see `AsyncConnection.call`)
+    ) -> R:
+        pending = self._start_call(procedure, args)
+        done = asyncio.Event()
+        pending.notify = lambda _: done.set()
+        try:
+            async with asyncio.timeout(clamp_delay(self.timeout if timeout is None else timeout)):
+                await done.wait()
+        except TimeoutError:
+            raise self._time_out(pending) from None
+        finally:
+            self._core.forget(pending)
+        return pending.get_result()
+
+    async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
+        self._send_one_way(procedure, args, kwargs)
+
+    async def close(self) -> None:
+        """Do nothing: the client owns the connection."""
+
+
+class AsyncCallbacks:
+    """Calls from the server over one connection. `send` sends the replies.
+
+    Only `programs` can be called. At most 1,024 calls, totalling at most `max_size` bytes, can be
+    in progress.
+    """
+
+    def __init__(
+        self,
+        programs: ServerCore | None,
+        sock: socket.socket,
+        transport: Transport,
+        send: Callable[[bytes], None],
+        max_size: int,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        limits = Limits(
+            max_connections=1,
+            max_queued=SMALL_CALLS,
+            max_record=max_size,
+            max_buffered=max_size,
+        )
+        self._runner = HandlerRunner(programs or ServerCore(), limits, SMALL_CALLS, loop)
+        self._connection = ServerConnection(connected_peer(sock, transport))
+        self._send = send
+
+    def handle(self, record: bytes) -> None:
+        """Run a call. Raises `RecordError` if too many are in progress."""
+        if self._runner.is_full:
+            raise RecordError("more calls than this client can handle")
+        call_or_reply = self._runner.core.accept(record, 0, len(record), self._connection)
+        if isinstance(call_or_reply, Call):
+            reply = self._runner.run(call_or_reply, self._send_reply)
+            if reply is DEFERRED:
+                return
+        else:
+            reply = call_or_reply if isinstance(call_or_reply, bytes) else None
+        if reply is not None:
+            self._send(reply)
+
+    def _send_reply(self, call: Call, reply: bytes | None) -> None:
+        self._runner.release((call,))
+        if reply is not None and not self._connection.closed:
+            self._send(reply)
+
+    def close(self) -> None:
+        """Notify the handlers that the server has disconnected."""
+        self._connection.cancel()

@@ -1,0 +1,649 @@
+"""One TCP or Unix connection of a threaded server, and the thread that serves it."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import select
+import socket
+import sys
+import threading
+from collections import deque
+from concurrent.futures import Future
+from dataclasses import dataclass
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from rpcgen_py.runtime.duplicate_request_cache import call_key
+from rpcgen_py.runtime.precomputed_headers import MARK_SIZE, is_reply
+from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.record_marking import RecordError
+from rpcgen_py.runtime.server_call import late_reply, run_call
+from rpcgen_py.runtime.server_core import Call, ServerConnection
+from rpcgen_py.runtime.transport.limits import (
+    INCOMPLETE_LOG_DELAY,
+    PARTIAL_CALL_FACTOR,
+    log_incomplete_call,
+)
+from rpcgen_py.runtime.transport.sockets import (
+    DONT_WAIT,
+    READABLE,
+    await_events,
+    gevent_monkey,
+    wait_writable,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py.runtime.duplicate_request_cache import Key
+    from rpcgen_py.runtime.server_core import ServerCore
+    from rpcgen_py.runtime.transport.connection import Connection
+    from rpcgen_py.runtime.transport.limits import (
+        BufferQuota,
+        HandlerSemaphore,
+        Limits,
+        MemoryQuota,
+    )
+
+log = rate_limited_logger(__name__)
+
+RECEIVE_SIZE: Final = 65536
+"""Size of one `recv`.
+
+Larger buffers are allocated differently, which is ten times slower.
+"""
+
+_SMALL_RECEIVE_SIZE: Final = 479
+"""Size of one `recv` after a small call.
+
+With the 33 bytes of a `bytes` object's header, this is the largest size that Python's own allocator
+provides. `malloc` provides larger ones, and has an arena for each thread. Small buffers save 25 KiB
+per connection and, with many connections, 10% of the time per call.
+"""
+
+_TURN_TIME: Final = 0.01
+"""Maximum length of a turn in seconds. A connection with more calls then waits for another turn."""
+
+_MAX_WRITE: Final = 65536
+"""Maximum number of bytes to batch into one write."""
+
+_SLOW_CALL: Final = 0.05
+"""Seconds without a reply after which a client may have retransmitted its calls."""
+
+_MAX_EXECUTED: Final = 4096
+"""Maximum number of calls remembered for duplicate detection. The oldest are evicted first."""
+
+_CALL_OVERHEAD: Final = 256
+"""Bytes of memory that a postponed call needs in addition to its data."""
+
+_CHECK_INTERVAL: Final = 1.0
+"""Seconds between checks for a closed connection, when nothing would wake the thread."""
+
+
+class ThreadedServerStream:
+    """A connection, and its thread, which reads calls, runs their handlers and sends the replies.
+
+    So a client that reads slowly, or calls a slow handler, only delays its own calls. Handlers run
+    in turns (see `HandlerSemaphore`). A turn lasts for one call, or for `_TURN_TIME` seconds if the
+    client has sent more.
+
+    Other threads can also send: late replies, and calls to the client. They never block on the
+    client. If the socket buffer is full, a writer thread, started on demand, sends the rest.
+
+    Calls are postponed if they arrive while a handler calls the client and waits for its reply.
+    """
+
+    def __init__(
+        self, sock: socket.socket, peer: Peer, shared: SharedState, received: bytes = b""
+    ) -> None:
+        """Take over a connection, along with the data already `received` on it."""
+        self.connection = _Connection(peer, sock)
+        self.connection.open_backchannel = self._open_backchannel
+        self.thread = threading.Thread(target=self._run, name="rpc-connection", daemon=True)
+        self._socket = sock
+        self._shared = shared
+        self._accept = shared.core.accept
+        self._limits = shared.limits
+        self._used_at = monotonic()  # the time of the last reply
+        self._is_busy = True  # False while the thread waits for a call
+        self._draining = False
+        self._ended = False
+        # Received calls, which only the connection's thread uses:
+        self._parser = shared.limits.parser()
+        self._reserved = 0  # bytes of the buffer quota that an incomplete record occupies
+        self._has_more = bool(received)  # True if received calls are waiting
+        self._postponed: deque[bytes] = deque()
+        self._has_turn = False
+        self._executed: dict[Key, None] | None = None  # recent calls, to detect retransmissions
+        self._partial_size = 0  # bytes of an incomplete call at the last `sweep`
+        self._stalled_since = self._used_at
+        # Data that any thread can send:
+        self._send_lock = threading.Lock()
+        self._changed = threading.Condition()  # guards the attributes below
+        self._deferred_calls: dict[bytes, Call] = {}  # calls that wait for a future, by xid
+        self._deferred_count = 0  # includes calls whose late replies are not sent yet
+        self._unsent_size = 0  # bytes of replies
+        # Data for the writer thread to send, whether `_send_lock` is already held for it, and a
+        # function to call after the last byte:
+        self._send_queue: deque[tuple[memoryview, bool, Callable[[], None]]] = deque()
+        self._has_writer = False
+        self._closed = False
+        if received:
+            self._parser.feed(received)
+
+    def drain(self) -> None:
+        """Stop reading calls, and close the connection after the last reply."""
+        with self._changed:
+            self._draining = True
+            self._changed.notify_all()
+        if not self._is_busy and sys.platform != "win32":  # Windows would reset the connection
+            self.connection.has_stopped_reading = True
+            with contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RD)
+
+    def hang_up(self) -> None:
+        """Shut down the connection. Its thread will close it."""
+        self._ended = True
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+        with self._changed:
+            self._changed.notify_all()
+
+    def drop_over_quota(self) -> None:
+        """Shut down the connection, because there are too many unsent replies."""
+        log.warning("%s has too many unread replies: closing", self.connection.peer)
+        self.hang_up()
+
+    def sweep(self, now: float) -> None:
+        """Close the connection if it has been idle too long. Log a call that stays incomplete."""
+        if self._is_busy or self._deferred_count or self._unsent_size:
+            return
+        size, missing = self._parser.buffered_size, self._parser.fragment_remaining
+        received, self._partial_size = size - self._partial_size, size
+        if received == size > 0:  # a call has begun, perhaps after a long pause
+            self._used_at = now
+        elif received > 0:  # a client that sends a large call fast enough is not idle
+            self._used_at = min(now, self._used_at + self._limits.max_transfer_time(received))
+        if now - self._used_at > self._limits.max_idle_time(is_stalled=size > 0):
+            log.info("%s is idle: closing", self.connection.peer)
+            self.hang_up()
+        elif received or not missing:
+            self._stalled_since = now
+        elif now - self._stalled_since > INCOMPLETE_LOG_DELAY:
+            self._stalled_since = inf
+            log_incomplete_call(self.connection.peer, missing)
+
+    def idle_time(self) -> float:
+        """Return the seconds since the last call, or 0 while the connection is in use."""
+        if self._is_busy or self._deferred_count or self._unsent_size:
+            return 0
+        seconds = monotonic() - self._used_at
+        if self._parser.between_records:
+            return seconds
+        return seconds / PARTIAL_CALL_FACTOR  # a slow client may still be sending
+
+    def _run(self) -> None:
+        try:
+            # On Windows, where `DONT_WAIT` is 0, `shutdown` does not wake a thread blocked in
+            # `recv`. With gevent, `send` would block forever.
+            self._socket.setblocking(bool(DONT_WAIT) and gevent_monkey() is None)
+            self._serve()
+        except RecordError as error:
+            log.warning("%s sent %s: closing", self.connection.peer, error)
+        except OSError as error:
+            log.info("%s has disconnected: %s", self.connection.peer, error.strerror or error)
+        except Exception:
+            log.exception("serving %s failed", self.connection.peer)
+        finally:
+            self.close()
+
+    def _serve(self) -> None:  # noqa: C901, PLR0912, PLR0915 (see below)
+        """Serve calls until the connection ends. Raises RecordError and OSError.
+
+        For a call that arrives alone, `_serve_call`, `run_call` and `_send` are inlined here. That
+        saves 5% of the time of a small call, kernel time included.
+        """
+        receive, send, send_lock = self._socket.recv, self._socket.send, self._send_lock
+        is_alone, accept, connection = self._parser.is_single_record, self._accept, self.connection
+        semaphore, timeout = self._shared.handler_semaphore, self._limits.call_timeout
+        # Each running handler holds a token from `free`. `waiting` is the queue of blocked threads.
+        free, waiting = semaphore.free, semaphore.waiting
+        call: Any
+        result: Any
+        data: bytes | None = self._next_single_call(None)
+        while data:
+            deadline = None if timeout is None else monotonic() + timeout
+            size = len(data)
+            reply = accept(data, MARK_SIZE, size, connection, deadline)
+            if isinstance(reply, Call):
+                call = reply
+                if takes_turn := call.procedure.number:  # health checks (procedure 0) need no turn
+                    try:
+                        if waiting:
+                            self._await_turn()
+                        else:
+                            free.pop()
+                    except IndexError:  # no free slot
+                        self._await_turn()
+                try:
+                    result = call.method(*call.args, call)
+                except BaseException as error:  # noqa: BLE001 (see `run_call`)
+                    reply = call.fail(error)
+                else:
+                    if isinstance(result, Future):
+                        self._defer(call, result)
+                        reply = None
+                    else:
+                        reply = call.reply(result)
+                finally:
+                    if takes_turn:
+                        free.append(None)
+                        if waiting:
+                            semaphore.wake()
+            if reply is not None:
+                now = monotonic()
+                if now - self._used_at > _SLOW_CALL:
+                    self._read_repetitions(data, MARK_SIZE, size)
+                self._used_at = now
+                with send_lock:
+                    try:
+                        sent = send(reply, DONT_WAIT)
+                    except BlockingIOError:
+                        sent = 0
+                    if sent != len(reply):
+                        self._send_slowly(memoryview(reply)[sent:])
+            data = call = result = reply = None  # free the memory while waiting for the next call
+            self._is_busy = False
+            if self._has_more or self._deferred_count or self._draining:
+                data = self._next_single_call(None)
+                continue
+            try:  # noqa: SIM105 (`suppress` is slower)
+                data = receive(_SMALL_RECEIVE_SIZE if size < _SMALL_RECEIVE_SIZE else RECEIVE_SIZE)
+            except BlockingIOError:
+                pass
+            self._is_busy = True
+            if self._ended:  # the client may have retried the call over a new connection
+                return
+            if data is None or not is_alone(data):
+                data = self._next_single_call(data)
+
+    def _next_single_call(self, data: bytes | None) -> bytes:
+        """Return the next call that arrives alone while none are pending, or b"" when done.
+
+        Other calls are served along the way. `data` has just been received, or is None.
+        """
+        while data is None or self._deferred_count or not self._parser.is_single_record(data):
+            if data:
+                self._parser.feed(data)
+                self._has_more = True
+            elif data is not None and not self._draining:
+                return b""
+            if self._has_more:
+                self._serve_all()
+            if self._deferred_count:
+                self._wait_for_replies()
+            self._is_busy = False
+            if self._draining:
+                return b""
+            data = None
+            try:
+                data = self._socket.recv(RECEIVE_SIZE)
+            except BlockingIOError:  # a non-blocking socket (see `_run`), or part of a TLS record
+                await_events(self._socket, READABLE, _CHECK_INTERVAL)
+            self._is_busy = True
+            if self._ended:  # the client may have retried its calls elsewhere
+                return b""
+        return data
+
+    def _serve_all(self) -> None:
+        """Serve the calls that have been received. Send the replies of a turn together."""
+        self._has_more = False
+        record = self._next_record()
+        while record is not None:
+            replies: list[bytes] = []
+            size = 0
+            turn_end = monotonic() + _TURN_TIME
+            try:  # even if a record is too large, earlier calls get their replies
+                while record is not None:
+                    reply = self._serve_call(*record)
+                    if reply is not None:
+                        replies.append(reply)
+                        size += len(reply)
+                    record = self._next_record()
+                    is_full = size >= _MAX_WRITE or self._deferred_count >= self._limits.max_queued
+                    if is_full or self._used_at >= turn_end:
+                        break
+            finally:
+                if self._has_turn:
+                    self._has_turn = False
+                    self._shared.handler_semaphore.release()
+                if replies:
+                    self._send(b"".join(replies))
+            if self._deferred_count:
+                self._wait_for_replies()
+            if self._draining:
+                return
+        self._executed = None
+        self._update_quota(wait=True)
+
+    def _next_record(self) -> tuple[bytes, int, int] | None:
+        """Return the next call, postponed ones first. Raises `RecordError`."""
+        if self._postponed:
+            data = self._postponed.popleft()
+            self._shared.buffer_quota.adjust(-len(data) - _CALL_OVERHEAD)
+            return data, 0, len(data)
+        return self._parser.next_record()
+
+    def _update_quota(self, *, wait: bool = False) -> None:
+        """Reserve memory for the incomplete record, as `BufferQuota.adjust` does."""
+        size = self._parser.buffered_size
+        if size != self._reserved:
+            self._shared.buffer_quota.adjust(size - self._reserved, wait=wait)
+            self._reserved = size
+
+    def _serve_call(self, data: bytes, start: int, end: int) -> bytes | None:
+        """Run one call. Return the reply with its record mark, or None if there is none yet."""
+        if self._executed is not None and self._is_repetition(self._executed, data, start, end):
+            return None
+        timeout = self._limits.call_timeout
+        deadline = None if timeout is None else monotonic() + timeout
+        reply = self._accept(data, start, end, self.connection, deadline)
+        if isinstance(reply, Call):
+            call = reply
+            if self._deferred_calls and call.repeats(self._deferred_calls.get(call.xid_bytes)):
+                return None
+            if not self._has_turn and call.procedure.number:  # health checks need no turn
+                self._await_turn()
+                self._has_turn = True
+            reply = run_call(call, self._defer)
+        now = monotonic()
+        if reply is not None and now - self._used_at > _SLOW_CALL:
+            self._read_repetitions(data, start, end)
+        self._used_at = now
+        return reply
+
+    def _await_turn(self) -> None:
+        """Wait until a handler may run. Raises OSError if the connection is closed meanwhile.
+
+        Until then, the memory of a large call stays reserved.
+        """
+        if self._reserved:
+            self._shared.buffer_quota.keep()
+        self._shared.handler_semaphore.acquire()
+        if self._reserved:
+            self._shared.buffer_quota.release(self._reserved)
+            self._reserved = 0
+        if self._ended:
+            self._shared.handler_semaphore.release()
+            raise ConnectionAbortedError("closed by this server")
+
+    def _read_repetitions(self, data: bytes, start: int, end: int) -> None:
+        """Read the data that the client has sent during a slow call, before replying to it.
+
+        The client may have retransmitted this call and others, so suppress duplicates until all
+        received calls have been served.
+
+        Do not read more if much data is already waiting, as a client may send faster than it is
+        served.
+        """
+        if len(self._parser.rest) < RECEIVE_SIZE and not self._read_more(seconds=0):
+            return
+        if self._executed is None:  # the keys need no address, as there is only one client
+            self._executed = {call_key(address=None, datagram=data[start:end]): None}
+
+    def _read_more(self, seconds: float) -> bytes | None:
+        """Feed any data that arrives within `seconds` to the parser, and return it.
+
+        Return None if no data arrives. Raises OSError.
+        """
+        if not await_events(self._socket, READABLE, seconds):
+            return None
+        try:
+            data = self._socket.recv(RECEIVE_SIZE)
+        except BlockingIOError:  # part of a TLS record
+            return None
+        if data:
+            self._parser.feed(data)
+            self._has_more = True
+        return data
+
+    @staticmethod
+    def _is_repetition(executed: dict[Key, None], data: bytes, start: int, end: int) -> bool:
+        """Return whether a call is in `executed`, and add it there."""
+        key = call_key(address=None, datagram=data[start:end])
+        if key in executed:
+            return True
+        executed[key] = None
+        if len(executed) > _MAX_EXECUTED:
+            del executed[next(iter(executed))]
+        return False
+
+    def _send(self, data: bytes) -> None:
+        """Send all of `data`, in any thread. Raises OSError."""
+        with self._send_lock:
+            try:
+                sent = self._socket.send(data, DONT_WAIT)
+            except BlockingIOError:
+                sent = 0
+            if sent != len(data):
+                self._send_slowly(memoryview(data)[sent:])
+
+    def _send_slowly(self, rest: memoryview) -> None:
+        """Send data that does not fit into the socket yet. Raises OSError."""
+        size = len(rest)
+        self._count_unsent(size)
+        try:
+            while rest:
+                if not wait_writable(self._socket, self._limits.send_timeout):
+                    log.warning("%s does not read its replies; closing", self.connection.peer)
+                    self.hang_up()
+                with contextlib.suppress(BlockingIOError):
+                    rest = rest[self._socket.send(rest, DONT_WAIT) :]
+        finally:
+            self._count_unsent(-size)
+
+    def _count_unsent(self, size: int) -> None:
+        """Add `size` to the size of this connection's unsent replies.
+
+        If the unsent replies of all connections exceed the limit, close the one with the largest
+        backlog.
+        """
+        with self._changed:
+            if self._closed:
+                return
+            self._unsent_size += size
+            largest = self._shared.send_quota.update(self, self._unsent_size)
+        if largest is not None:
+            largest.drop_over_quota()
+
+    # Late replies, and calls to the client
+    def _defer(self, call: Call, future: Future[Any]) -> None:
+        """Let the thread that completes `future` send the reply."""
+        with self._changed:
+            self._deferred_count += 1
+            self._deferred_calls[call.xid_bytes] = call
+        future.add_done_callback(functools.partial(self._send_late_reply, call))
+
+    def _send_late_reply(self, call: Call, future: Future[Any]) -> None:
+        """Send the reply of a call whose future is done, from any thread."""
+        reply = late_reply(call, future)
+        self._deferred_calls.pop(call.xid_bytes, None)
+        if reply is None:
+            self._finish_deferred()
+        else:
+            self._send_nowait(reply, self._finish_deferred)
+
+    def _finish_deferred(self) -> None:
+        with self._changed:
+            self._deferred_count -= 1
+            self._used_at = monotonic()
+            self._changed.notify_all()
+
+    def _send_nowait(self, data: bytes, on_sent: Callable[[], None] = lambda: None) -> None:
+        """Send `data` without waiting for the client, and call `on_sent` after the last byte.
+
+        If the socket buffer is full, the writer thread sends the rest.
+        """
+        rest = memoryview(data)
+        with self._changed:
+            if self._closed:
+                return
+            has_lock = not self._send_queue and self._send_lock.acquire(blocking=False)
+            if has_lock:
+                try:
+                    rest = rest[self._socket.send(rest, DONT_WAIT) :]
+                except BlockingIOError:
+                    pass
+                except OSError:  # the reading thread will notice that the client has gone
+                    rest = rest[:0]
+                if not rest:
+                    self._send_lock.release()
+            if rest:
+                self._send_queue.append((rest, has_lock, on_sent))
+                self._has_writer = self._has_writer or self._start_writer(has_lock)
+                self._changed.notify_all()
+        if rest:
+            self._count_unsent(len(rest))
+        else:
+            on_sent()
+
+    def _start_writer(self, has_lock: bool) -> bool:
+        """Start the writer thread. If that fails, shut down the connection."""
+        try:
+            threading.Thread(target=self._run_writer, name="rpc-replies", daemon=True).start()
+        except RuntimeError as error:
+            log.warning("%s: %s: closing", self.connection.peer, error)
+            self.hang_up()
+            if has_lock:
+                self._send_lock.release()
+            return False
+        return True
+
+    def _run_writer(self) -> None:
+        """Send the data that other threads have queued, until the connection is closed."""
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._send_queue or self._closed)
+                if self._closed:
+                    return
+                data, has_lock, on_sent = self._send_queue[0]
+            self._count_unsent(-len(data))
+            if not has_lock:
+                self._send_lock.acquire()
+            with contextlib.suppress(OSError):  # the reading thread will notice it, too
+                self._send_slowly(data)
+            self._send_lock.release()
+            with self._changed:
+                self._send_queue.popleft()
+            on_sent()
+
+    def _wait_for_replies(self) -> None:
+        """Wait while `max_queued` calls are unanswered. During shutdown, wait for all replies.
+
+        Raises OSError if the client disconnects meanwhile.
+        """
+        with self._changed:
+            while self._deferred_count >= (1 if self._draining else self._limits.max_queued):
+                if self._ended or (
+                    not self._changed.wait(_CHECK_INTERVAL) and self.connection.hung_up()
+                ):
+                    raise ConnectionResetError("the client has disconnected")
+
+    def _open_backchannel(self) -> Connection:
+        from rpcgen_py.runtime.transport.blocking.backchannel import Backchannel
+
+        return Backchannel(
+            self.connection, self._send_nowait, self._await_client_reply
+        ).with_hooks()
+
+    def _await_client_reply(self, replied: threading.Event, deadline: float) -> None:
+        """Wait until the client has replied to a call, or until `deadline`.
+
+        A handler that waits in the thread of its connection has to read the reply itself. Calls
+        that arrive meanwhile are postponed.
+        """
+        if threading.current_thread() is not self.thread:
+            replied.wait(min(max(deadline - monotonic(), 0), threading.TIMEOUT_MAX))
+            return
+        try:
+            while not replied.is_set() and (remaining := deadline - monotonic()) > 0:
+                record = self._parser.next_record()
+                if record is None:
+                    if self._read_more(min(remaining, _CHECK_INTERVAL)) == b"":
+                        raise ConnectionResetError("the client has disconnected")
+                    self._update_quota()
+                elif is_reply(*record):
+                    self._accept(*record, self.connection)
+                else:
+                    self._postpone(*record)
+        except (RecordError, OSError) as error:
+            log.info("%s: %s", self.connection.peer, error)
+            self.hang_up()
+            self.connection.cancel()
+
+    def _postpone(self, data: bytes, start: int, end: int) -> None:
+        """Keep a call for later. Raises `RecordError` if there are too many."""
+        self._shared.buffer_quota.adjust(end - start + _CALL_OVERHEAD)
+        self._postponed.append(data[start:end])
+        self._has_more = True
+
+    def abandon(self) -> None:
+        """Close this process's copy of the socket, after a fork."""
+        self._socket.close()
+
+    def close(self) -> None:
+        """Close the connection. Its thread calls this before it exits."""
+        self._is_busy = True  # so that the server does not try to close it to make room
+        with self._changed:
+            self._closed = True
+            self._shared.send_quota.update(self, 0)
+            self._changed.notify_all()
+        self.hang_up()  # `close` does not end a connection if a forked process has a copy
+        self._socket.close()
+        self._shared.buffer_quota.adjust(-self._reserved)
+        while self._postponed:
+            self._next_record()
+        self.connection.cancel()
+        self._shared.on_close(self)
+
+
+class _Connection(ServerConnection):
+    """A connection that notices a hang-up even while its thread runs a handler."""
+
+    __slots__ = ("_socket", "has_stopped_reading")
+
+    def __init__(self, peer: Peer, sock: socket.socket) -> None:
+        super().__init__(peer)
+        self._socket = sock
+        self.has_stopped_reading = False
+        """True if this side has stopped reading, and so cannot notice that the client hangs up."""
+
+    def hung_up(self) -> bool:
+        if self.has_stopped_reading:
+            return False
+        try:
+            if sys.platform == "linux":
+                hung_up = bool(await_events(self._socket, select.POLLRDHUP, 0))
+            else:
+                is_readable = await_events(self._socket, READABLE, 0)
+                hung_up = bool(is_readable) and not socket.socket.recv(
+                    self._socket, 1, socket.MSG_PEEK
+                )
+        except (OSError, ValueError):  # this side has closed the socket
+            return True
+        return hung_up
+
+
+@dataclass(frozen=True, slots=True)
+class SharedState:
+    """The objects that all connections of a server share."""
+
+    core: ServerCore
+    limits: Limits
+    handler_semaphore: HandlerSemaphore
+    buffer_quota: BufferQuota
+    send_quota: MemoryQuota[ThreadedServerStream]
+    on_close: Callable[[ThreadedServerStream], None]

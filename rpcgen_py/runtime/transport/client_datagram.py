@@ -1,0 +1,326 @@
+"""The parts that the blocking and the asyncio client over UDP share.
+
+The client retransmits a call with exponential backoff until the reply arrives.
+
+A host with several addresses may reply from an address other than the one that was called. A
+connected socket would drop that reply, and an unconnected socket accepts datagrams from any host.
+So the client connects its socket once the server has replied from the address that was called, as
+nearly all servers do. Systems other than Linux report a closed port only to connected sockets. So
+there the client connects at once.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeVar
+from weakref import WeakMethod
+
+from rpcgen_py.runtime.errors import (
+    ConnectError,
+    ConnectionClosedError,
+    ConnectionLostError,
+    NotSentError,
+    RemoteSystemError,
+)
+from rpcgen_py.runtime.precomputed_headers import MARK_SIZE, MAX_DATAGRAM
+from rpcgen_py.runtime.transport.sockets import (
+    DONT_WAIT,
+    reason_of,
+    reraise_signal_error,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from rpcgen_py.runtime.address import Address
+    from rpcgen_py.runtime.transport.client_options import (
+        AddrInfo,
+        ClientSettings,
+        Retransmission,
+        SocketAddress,
+    )
+
+R = TypeVar("R")
+
+_RECVERR: Final = {
+    socket.AF_INET: (socket.IPPROTO_IP, 11),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, 25),
+}
+"""The option that reports closed ports to unconnected sockets (IP_RECVERR, ip(7)).
+
+The `socket` module has no constants for these numbers.
+"""
+
+RECEIVE_SIZE: Final = 65536
+"""Size of one `recv`, larger than any datagram."""
+
+_MAX_QUEUED: Final = 4096
+"""Maximum number of datagrams to read after an error, as new ones may keep arriving."""
+
+
+class DatagramClient:
+    """Base class of both UDP clients. It sends calls and handles replies, but never waits.
+
+    `_addrinfo` is the address that the socket sends to. If the host has several addresses,
+    `_addrinfos` lists them until the first call, which chooses one. `_retransmissions` has an entry
+    for each call in progress, by xid.
+    """
+
+    _socket: DatagramSocket | None = None
+
+    def __init__(self, settings: ClientSettings, addrinfos: list[AddrInfo]) -> None:
+        self._settings = settings
+        self._address = settings.address
+        self._core = settings.core
+        self._core.on_call = WeakMethod(self._reject_call)
+        # With several addresses, this flag makes the first call choose one.
+        self._core.may_have_moved = len(addrinfos) > 1 and not settings.sockets.has_user_socket
+        self._sockets = settings.sockets
+        self._retransmit_after = settings.retransmit_after
+        self.limit = settings.core.limit
+        self.timeout = settings.timeout
+        self._addrinfos = addrinfos if self._core.may_have_moved else []
+        self._addrinfo = addrinfos[0]
+        self._retransmissions: dict[int, Retransmission] = {}
+
+    def _change_address(self, address: Address, addrinfo: AddrInfo) -> bool:
+        """Set the server's address. Return whether it has changed.
+
+        If so, calls in progress fail, because two servers could execute them.
+        """
+        self._address = address
+        if addrinfo == self._addrinfo:
+            return False
+        self._close_socket()
+        self._core.disconnect("the server's address has changed", server=address)
+        self._addrinfo = addrinfo
+        return True
+
+    def _open(self) -> DatagramSocket:
+        """Open a socket. Raises `ConnectError`."""
+        user_socket = self._sockets.take_user_socket()
+        if user_socket is not None:
+            sock = DatagramSocket(user_socket)
+        else:
+            family, sockaddr = self._addrinfo
+            try:
+                sock = DatagramSocket(self._sockets.open(family, socket.SOCK_DGRAM), sockaddr)
+            except OSError as error:
+                reraise_signal_error(error)
+                raise ConnectError(reason_of(error), server=self._address) from error
+        self._socket = sock
+        return sock
+
+    def _close_socket(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+
+    def _transmit(self, message: bytes) -> None:
+        """Send a call once. Raises `NotSentError`."""
+        datagram = to_datagram(message)
+        if self._core.closed:
+            raise ConnectionClosedError("closed by this client", server=self._address)
+        for attempt in range(3):
+            sock = self._socket or self._open()
+            try:
+                sock.send(datagram, DONT_WAIT)
+            except BlockingIOError:
+                return  # treat it as lost; it is retransmitted later
+            except OSError as error:
+                reraise_signal_error(error)
+                # The first error may concern an earlier datagram; reporting it has cleared it.
+                # After the second, use a new socket, as this host may have a new address.
+                if attempt == 1 and self._sockets.can_open:
+                    self._close_socket()
+                elif attempt > 0:
+                    raise NotSentError(reason_of(error), server=self._address) from error
+            else:
+                return
+
+    def _transmit_one_way(self, message: bytes) -> None:
+        """Send a message that gets no reply. It is sent only once, so it may be lost."""
+        self._transmit(message)
+        for retransmission in self._retransmissions.values():
+            retransmission.count += 1  # an error may now concern this message instead
+
+    def _reject_call(self, data: bytes, start: int, end: int) -> None:
+        """Reject a call from the server, because a client has no handlers over UDP."""
+        reply = reject_call(data, start, end)
+        if reply is not None:
+            with suppress(NotSentError):
+                self._transmit_one_way(reply)
+
+    def _handle_datagram(self, data: bytes) -> None:
+        """Finish the call whose reply is in `data`."""
+        if data:
+            self._core.receive(data, 0, len(data))
+
+    def _handle_queued_replies(self) -> None:
+        """Handle the replies that arrived before an error, as a server may reply and then exit."""
+        for _ in range(_MAX_QUEUED):
+            if self._socket is None or self._core.closed:
+                return
+            try:
+                self._handle_datagram(self._socket.recv(RECEIVE_SIZE, DONT_WAIT))
+            except BlockingIOError:
+                return
+            except OSError as error:
+                # The kernel reports errors first, so replies may follow.
+                reraise_signal_error(error)
+
+    def _fail_calls(self, error: OSError) -> None:
+        """Fail all calls after a network error, such as a closed port."""
+        self._handle_queued_replies()
+        pending = self._core.pending
+        calls = [pending[xid] for xid in self._retransmissions if xid in pending]
+        if isinstance(error, ConnectionError):  # Windows reports a closed port as a reset
+            error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+        for call in calls:
+            # If there were several messages, a server that has exited may have received some.
+            is_only_message = len(calls) == 1 and self._retransmissions[call.xid].count == 1
+            is_undelivered = is_only_message and not self._core.closed
+            error_class = ConnectError if is_undelivered else ConnectionLostError
+            problem = error_class(reason_of(error), server=self._address)
+            problem.__cause__ = error
+            self._core.fail(call, problem)
+
+
+def to_datagram(message: bytes) -> memoryview:
+    """Return a call without its record mark. Raises `NotSentError` if it is too large for UDP."""
+    datagram = memoryview(message)[MARK_SIZE:]
+    if len(datagram) > MAX_DATAGRAM:
+        raise NotSentError(
+            f"a call of {len(datagram)} bytes is too large for UDP, which allows "
+            f"{MAX_DATAGRAM}; use TCP"
+        )
+    return datagram
+
+
+def reject_call(data: bytes, start: int, end: int) -> bytes | None:
+    """Return the reply, with a record mark, to a call that has no handler here.
+
+    Return None if the call needs no reply.
+    """
+    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py.runtime.server_core import ServerConnection, ServerCore
+
+    reply = ServerCore().accept(data, start, end, ServerConnection(Peer("udp")))
+    return reply if isinstance(reply, bytes) else None
+
+
+def with_tcp_hint(error: RemoteSystemError) -> RemoteSystemError:
+    """Return the error with a hint, as SYSTEM_ERR can mean that the result is too large for UDP."""
+    return RemoteSystemError(f"{error}; if its result has more than {MAX_DATAGRAM} bytes, use TCP")
+
+
+class DatagramSocket:
+    """A socket that sends to one address and receives from the server there.
+
+    `send` and `recv` work as for a connected socket. Until the server has replied from the address
+    that was called, `recv` also accepts replies from other addresses with the same port. For all
+    other datagrams it returns b"". The client drops replies with an unknown xid.
+    """
+
+    __slots__ = ("_connected", "_sockaddr", "recv", "send", "socket")
+
+    send: Callable[..., int]
+    recv: Callable[..., bytes]
+
+    def __init__(self, sock: socket.socket, sockaddr: SocketAddress = None) -> None:
+        """Wrap a new socket for calls to `sockaddr`, or a socket that is already connected.
+
+        Raises OSError, and closes the socket, if there is no route to the server.
+        """
+        self.socket = sock
+        self._sockaddr = sockaddr
+        self._connected = False
+        self.send = sock.send
+        self.recv = sock.recv
+        if sockaddr is None:
+            return
+        try:
+            local_address = _local_address_for(sock.family, sockaddr)
+            with suppress(OSError):  # it is already bound to a source port
+                sock.bind(local_address)
+            self._enable_error_reports()
+        except OSError:
+            sock.close()
+            raise
+        self.send = self._send_unconnected
+        self.recv = self._recv_unconnected
+        if sys.platform != "linux":
+            self._connect()
+
+    def _send_unconnected(self, data: memoryview, flags: int = 0) -> int:
+        try:
+            return self.socket.sendto(data, flags, self._sockaddr)
+        except BlockingIOError:
+            raise
+        except OSError:
+            self._enable_error_reports()
+            raise
+
+    def _recv_unconnected(self, size: int, flags: int = 0) -> bytes:
+        try:
+            data, source = self.socket.recvfrom(size, flags)
+        except BlockingIOError:
+            raise
+        except OSError:
+            self._enable_error_reports()
+            raise
+        return self.filter_by_source(data, source)
+
+    def filter_by_source(self, data: bytes, source: SocketAddress) -> bytes:
+        """Return a datagram, or b"" if another host sent it.
+
+        Connect the socket at the first datagram from the address that was called.
+        """
+        if source is None or self._sockaddr is None:  # it was shut down, or connected by the user
+            return data
+        host, port, *_ = source
+        called_host, called_port, *_ = self._sockaddr
+        if host == called_host and port == called_port:
+            if not self._connected:
+                self._connect()
+            return data
+        return data if port == called_port and not self._connected else b""
+
+    def _connect(self) -> None:
+        with suppress(OSError):  # if there is no route now, the socket stays unconnected
+            self.socket.connect(self._sockaddr)
+            if sys.platform == "linux":  # a connected socket reports closed ports anyway
+                self.socket.setsockopt(*_RECVERR[self.socket.family], 0)
+            self.send = self.socket.send
+            self.recv = self._recv_queued
+            self._connected = True
+
+    def _recv_queued(self, size: int, flags: int = 0) -> bytes:
+        """Receive the datagrams that arrived before the socket was connected, from any host."""
+        try:
+            data, source = self.socket.recvfrom(size, DONT_WAIT)
+        except BlockingIOError:
+            self.recv = self.socket.recv
+            return self.recv(size, flags)
+        return self.filter_by_source(data, source)
+
+    def _enable_error_reports(self) -> None:
+        """Turn on error reports, and drop old ones, which would keep the socket readable."""
+        if sys.platform == "linux":
+            for is_enabled in (0, 1):  # turning them off drops the old ones
+                self.socket.setsockopt(*_RECVERR[self.socket.family], is_enabled)
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.socket.close()
+
+
+def _local_address_for(family: int, sockaddr: SocketAddress) -> SocketAddress:
+    """Return the local address from which this host reaches `sockaddr`, with port 0."""
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect(sockaddr)
+        host, _, *scope = probe.getsockname()
+    return (host, 0, *scope)

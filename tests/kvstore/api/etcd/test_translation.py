@@ -1,0 +1,31 @@
+"""Translation of the store's errors into etcd's exact messages, which clients match on."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore._generated import kv
+from kvstore.api.etcd.translation import GrpcCode, error_for_result
+from rpcgen_py.runtime.context import Identity, Peer
+
+
+@pytest.mark.parametrize(
+    ("code", "executed", "text"),
+    [
+        (kv.KV_NO_QUORUM, kv.KV_EXECUTED_NO, "no leader"),
+        (
+            kv.KV_NO_QUORUM,
+            kv.KV_EXECUTED_UNKNOWN,
+            "request timed out, possibly due to previous leader failure",
+        ),
+        (kv.KV_NOT_LEADER, kv.KV_EXECUTED_NO, "leader changed"),
+    ],
+)
+def test_unavailable_errors_match_etcd(code: int, executed: int, text: str) -> None:
+    error = kv.kv_error(
+        message="", retry_after_ms=0, leader_address="", executed=executed, unreachable=()
+    )
+    api_error = error_for_result(
+        kv.kv_put_result_default(code, error), Identity(flavor=0, peer=Peer("tcp"))
+    )
+    assert (api_error.code, str(api_error)) == (GrpcCode.UNAVAILABLE, f"etcdserver: {text}")

@@ -1,0 +1,83 @@
+"""/metrics, /livez and /readyz over real sockets."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from kvstore.api.http.messages import HttpResponse
+from kvstore.api.http.requests import HttpRequest
+from kvstore.api.monitoring.prometheus import NodeMetrics
+from kvstore.api.monitoring.routes import HttpPages
+from kvstore.service.health import Health
+from kvstore.service.kv_service import KvService
+from tests.kvstore.api.http.client import exchange, serving
+from tests.kvstore.service.calls import header
+from tests.kvstore.service.fake_node import FakeNode, call_service
+
+
+@asynccontextmanager
+async def endpoint(health: Health, text: bytes = b"") -> AsyncIterator[int]:
+    async def metrics(_: HttpRequest) -> HttpResponse:
+        return HttpResponse("text/plain", text)
+
+    async with serving(HttpPages(health, {"/metrics": metrics}).handle) as port:
+        yield port
+
+
+async def get(port: int, path: str) -> tuple[int, str]:
+    response = await exchange(port, f"GET {path} HTTP/1.1", "Connection: close")
+    return response.status, response.body.decode()
+
+
+async def test_livez_and_readyz_differ() -> None:
+    health = Health()
+    node = FakeNode()
+    async with endpoint(health) as port:
+        health.set_waiting("waiting for node 2")
+        assert await get(port, "/livez") == (200, "ok\n")
+        assert await get(port, "/readyz") == (503, "waiting for node 2\n")
+        health.set_serving(node)
+        assert await get(port, "/readyz?verbose") == (200, "ok\n")
+        node.leader_id, node.unreachable = None, {2, 3}
+        assert await get(port, "/livez") == (200, "ok\n")
+        assert await get(port, "/readyz") == (503, "no leader; cannot reach node 2, 3\n")
+        node.leader_id, node.stall_reason = 1, "no space"
+        assert await get(port, "/livez") == (200, "ok\n")
+        assert await get(port, "/readyz") == (503, "behind the other nodes: no space\n")
+        health.set_waiting("stopping")
+        assert await get(port, "/livez") == (200, "ok\n")
+        assert await get(port, "/readyz") == (503, "stopping\n")
+        health.set_failed("the disk is gone")
+        assert await get(port, "/livez") == (503, "failed: the disk is gone\n")
+        assert await get(port, "/readyz") == (503, "failed: the disk is gone\n")
+
+
+async def test_metrics_have_the_prometheus_format() -> None:
+    node = FakeNode(node_id=2, leader=1)
+    node.unreachable = {3}
+    service = KvService(node)
+    await call_service(service, "KV_GET")
+    await call_service(service, "KV_GET", head=header(cluster_id=1))
+    async with endpoint(Health(), await NodeMetrics(node, service).text()) as port:
+        status, text = await get(port, "/metrics")
+    assert status == 200
+    samples = {
+        (sample.name, *sorted(sample.labels.items())): sample.value
+        for family in text_string_to_metric_families(text)
+        for sample in family.samples
+    }
+    get_label = ("procedure", "KV_GET")
+    assert samples["kvd_requests_total", ("code", "ok"), get_label] == 1
+    assert samples["kvd_requests_total", ("code", "wrong_cluster"), get_label] == 1
+    assert samples["kvd_request_seconds_count", get_label] == 2
+    assert samples["kvd_request_seconds_bucket", ("le", "+Inf"), get_label] == 2
+    assert 0 < samples["kvd_request_seconds_sum", get_label] < 5
+    assert samples["kvd_is_leader",] == 0
+    assert samples["kvd_has_leader",] == 1
+    assert samples["kvd_revision",] == 9
+    assert samples["kvd_member_reachable", ("node", "3")] == 0
+    assert samples["kvd_alarm", ("kind", "1"), ("node", "2")] == 1
+    assert samples["process_open_fds",] > 0

@@ -1,0 +1,206 @@
+"""Files that are deleted or replaced while their node is running."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore._generated import raft
+from kvstore.engine.cluster.node import deleted_files
+from kvstore.engine.cluster.node.node import Node
+from kvstore.engine.cluster.replica.corruption import NO_CONTENT
+from kvstore.storage.directory import DirectoryLock, next_incarnation, read_identity
+from kvstore.storage.snapshots import SnapshotStore
+from kvstore.storage.vfs import OsVfs
+from tests.kvstore.cluster import Kvd
+from tests.kvstore.engine.cluster.node.test_node import serving, soon, wait_until
+from tests.kvstore.engine.cluster.replica.group import put
+
+KEY_COUNT = 300
+SETTINGS = {"min_log_size": 1 << 18}
+"""A small log size limit, so that the node takes a snapshot early."""
+
+
+@pytest.fixture(autouse=True)
+def _frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deleted_files, "CHECK_INTERVAL_NS", 0)
+
+
+def delete_oldest_segment(directory: Path) -> None:
+    min(directory.glob("wal/*.wal")).unlink()
+
+
+def delete_newest_segment(directory: Path) -> None:
+    max(directory.glob("wal/*.wal")).unlink()
+
+
+def replace_segment(directory: Path) -> None:
+    path = max(directory.glob("wal/*.wal"))
+    shutil.copy(path, directory / "copy")
+    (directory / "copy").rename(path)
+
+
+def delete_all_files(directory: Path) -> None:
+    for path in directory.rglob("*"):
+        if path.is_file():
+            path.unlink(missing_ok=True)
+
+
+def delete_directory(directory: Path) -> None:
+    shutil.rmtree(directory.rename(directory.with_name("old")))  # the node may add files meanwhile
+
+
+def delete_snapshots(directory: Path) -> None:
+    delete_directory(directory / "snapshots")
+
+
+def delete_log_record(directory: Path) -> None:
+    """Delete the file that says how much of the log must exist."""
+    (directory / "member").unlink()
+
+
+def replace_by_symlink_to_copy(directory: Path) -> None:
+    shutil.copytree(directory, directory.with_name("elsewhere"))
+    link = directory.with_name("link")
+    link.symlink_to("elsewhere")
+    directory.rename(directory.with_name("old"))
+    link.rename(directory)
+
+
+async def fill(node: Node) -> None:
+    for start in range(0, KEY_COUNT, 50):
+        puts = [node.propose(put(b"%d" % n, bytes(2000)), soon()) for n in range(start, start + 50)]
+        await asyncio.gather(*puts)
+
+
+@pytest.mark.parametrize(
+    "delete",
+    [
+        delete_oldest_segment,
+        delete_newest_segment,
+        replace_segment,
+        delete_all_files,
+        delete_snapshots,
+        delete_log_record,
+        replace_by_symlink_to_copy,
+        delete_directory,
+    ],
+)
+async def test_running_node_replaces_deleted_files(
+    tmp_path: Path, delete: Callable[[Path], None], caplog: pytest.LogCaptureFixture
+) -> None:
+    directory = tmp_path / "node"
+    directory.mkdir()
+    identity = next_incarnation(OsVfs(), directory, lambda size: b"f" * size)
+    # Hide the directory id, or the first start would object that all other files are missing.
+    (directory / "directory-id").rename(tmp_path / "directory-id")
+    async with serving(directory, **SETTINGS) as node:
+        await fill(node)
+        await wait_until(lambda: list(directory.glob("snapshots/*.snapshot")))
+    (tmp_path / "directory-id").rename(directory / "directory-id")
+    async with serving(directory, **SETTINGS) as node:
+        await node.propose(put(b"last"), soon())
+        await asyncio.sleep(0.2)  # time for several checks, so that the node knows its files
+        delete(directory)
+        await wait_until(lambda: "all data is on the disk again" in caplog.text)
+        await node.propose(put(b"later"), soon())
+        revision, term = node.state_machine.revision, node.term
+    assert read_identity(OsVfs(), directory) == identity
+    async with serving(directory, **SETTINGS) as node:
+        assert node.state_machine.revision == revision == KEY_COUNT + 3
+        assert node.term > term
+        assert node.state_machine.keys == KEY_COUNT + 2
+
+
+async def test_stopping_node_replaces_deleted_files(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with serving(tmp_path, **SETTINGS) as node:
+        await fill(node)
+        delete_all_files(tmp_path)
+        await wait_until(lambda: "rewriting the data" in caplog.text)
+    async with serving(tmp_path, **SETTINGS) as node:
+        assert node.state_machine.keys == KEY_COUNT
+
+
+@pytest.mark.parametrize("delete", [delete_newest_segment, delete_snapshots, delete_directory])
+async def test_stop_finds_deleted_files(
+    tmp_path: Path, delete: Callable[[Path], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deleted_files, "CHECK_INTERVAL_NS", 1 << 62)  # no regular check
+    directory = tmp_path / "node"
+    async with serving(directory, **SETTINGS) as node:
+        await fill(node)
+        await wait_until(lambda: list(directory.glob("snapshots/*.snapshot")))
+        delete(directory)
+    async with serving(directory, **SETTINGS) as node:
+        assert node.state_machine.keys == KEY_COUNT
+
+
+async def test_directory_is_deleted_while_old_snapshots_are_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deleted_files, "CHECK_INTERVAL_NS", 1 << 62)  # no regular check
+    directory, remove_old, deletions = tmp_path / "node", SnapshotStore.remove_old, []
+    is_filled = threading.Event()
+
+    def delete_meanwhile(store: SnapshotStore, points: Any) -> None:
+        remove_old(store, points)
+        if not deletions:
+            is_filled.wait(60)
+            delete_directory(directory)
+            deletions.append(points)
+            OsVfs().sync_directory(directory / "snapshots")  # the last step of `remove_old`
+
+    async with serving(directory, **SETTINGS) as node:
+        monkeypatch.setattr(SnapshotStore, "remove_old", delete_meanwhile)
+        await fill(node)
+        is_filled.set()
+        await wait_until(lambda: deletions)
+    async with serving(directory, **SETTINGS) as node:
+        assert node.state_machine.keys == KEY_COUNT
+
+
+def test_kvd_saves_deleted_data_at_sigterm(tmp_path: Path) -> None:
+    with Kvd(tmp_path / "node") as node:
+        node.ctl("put", "k", "precious")
+        delete_directory(node.directory)
+        assert "all data is on the disk again" in node.stop()
+        node.start()
+        assert node.ctl("get", "k") == b"precious\n"
+
+
+async def test_foreign_temporary_file_is_kept(tmp_path: Path) -> None:
+    (tmp_path / "snapshots").mkdir()
+    (file := tmp_path / "snapshots" / "mine.tmp").write_text("mine")
+    async with serving(tmp_path):
+        assert file.exists()
+
+
+async def test_deleted_lock_does_not_delay_changes(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with serving(tmp_path) as node:
+        (tmp_path / "lock").unlink()
+        await wait_until((tmp_path / "lock").exists)
+        await wait_until(lambda: "replaced: lock" in caplog.text)
+        await node.propose(put(b"k"), soon())
+        assert node.health_check(NO_CONTENT).state == raft.HASH_NOT_ASKED_DISK_DAMAGED
+    assert "rewriting the data" not in caplog.text
+
+
+async def test_directory_of_another_node_is_not_changed(tmp_path: Path) -> None:
+    directory = tmp_path / "node"
+    async with serving(directory) as node:
+        await node.propose(put(b"k"), soon())
+        delete_directory(directory)
+        directory.mkdir()
+        with DirectoryLock(directory):
+            assert "in use" in await node.failed()
+            assert [path.name for path in directory.iterdir()] == ["lock"]

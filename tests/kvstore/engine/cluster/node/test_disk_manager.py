@@ -1,0 +1,305 @@
+"""Limits on the disk usage of a node. Snapshots replace the log, and a restart reads them.
+
+Some tests fill a disk, either a simulated one or a real file system of 1 MiB. Others test the
+thread that accesses the disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvstore._generated import command as commands
+from kvstore._generated import kv, raft
+from kvstore.engine.cluster.node.disk_manager import DiskWorker
+from kvstore.engine.cluster.node.node import Node
+from kvstore.engine.cluster.node.resource_monitor import ResourceLevel, ResourceMonitor
+from kvstore.engine.errors import NodeError
+from kvstore.storage.errors import DiskFullError
+from kvstore.storage.snapshots import SnapshotStore
+from kvstore.storage.vfs import OsVfs
+from tests.kvstore import changes
+from tests.kvstore.changes import as_command, compact, grant, keepalive, prefix, revoke, txn
+from tests.kvstore.cluster import SMALL_DISK_SIZE, small_disk
+from tests.kvstore.engine.cluster.node.test_node import serving, soon, wait_until
+from tests.kvstore.engine.cluster.replica.group import delete, put
+from tests.kvstore.raft.cores import NO_MEMBERS
+from tests.kvstore.records import message
+from tests.kvstore.storage.faulty_disk import GatedVfs
+from tests.kvstore.storage.reference_log import OWNER, entry
+
+
+async def fill(node: Node, count: int) -> None:
+    for _ in range(0, count, 50):
+        puts = [node.propose(put(b"%d" % (n % 40), bytes(1000)), soon()) for n in range(50)]
+        await asyncio.gather(*puts)
+
+
+async def test_snapshot_replaces_log_and_survives_restart(tmp_path: Path) -> None:
+    async with serving(tmp_path, min_log_size=1 << 18) as node:
+        await fill(node, 2000)
+        await wait_until(lambda: node.status().first_index > 500)
+        # Uncompacted, the log would be 2.2 MB. It may grow to the size of the snapshot.
+        await wait_until(lambda: node.status().log_bytes < 1_600_000)
+        revision, keys = node.state_machine.revision, node.state_machine.keys
+        assert [path.suffix for path in (tmp_path / "snapshots").iterdir()]
+    async with serving(tmp_path, min_log_size=1 << 18) as node:
+        assert (node.state_machine.revision, node.state_machine.keys) == (revision, keys)
+        commit = await node.propose(put(b"after"), soon())
+        assert commit.result.revision == revision + 1
+
+
+async def get_rejection(node: Node) -> NodeError | None:
+    """Propose a change after a moment. Return the error if it is rejected, otherwise None."""
+    await asyncio.sleep(0.01)
+    try:
+        await node.propose(put(b"k"), soon())
+    except NodeError as error:
+        return error
+    return None
+
+
+async def test_changes_are_rejected_while_disk_is_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    vfs = GatedVfs()
+    free = [1 << 30]
+    monkeypatch.setattr(vfs, "free_bytes", lambda directory: free[0])
+    async with serving(tmp_path, vfs) as node:
+        await node.propose(put(b"k"), soon())
+        free[0] = (1 << 16) - 1  # less than a segment of the log
+
+        while (error := await get_rejection(node)) is None:
+            pass
+        assert (error.code, error.executed) == (kv.KV_NO_SPACE, kv.KV_EXECUTED_NO)
+        assert node.get(b"", b"k", revision=0) is not None
+        free[0] = 1 << 30
+        while await get_rejection(node) is not None:
+            pass
+
+
+async def test_burst_leaves_reserve_for_deletes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Fill the disk in one burst, between two checks of the free space."""
+
+    vfs = GatedVfs()
+    segment = 1 << 16
+    room = 40 * segment
+
+    def free_bytes(directory: Path) -> int:
+        used = 0
+        for path in tmp_path.rglob("*"):
+            with suppress(FileNotFoundError):  # the node deletes and renames files meanwhile
+                used += path.stat().st_size if path.is_file() else 0
+        return room - used
+
+    monkeypatch.setattr(vfs, "free_bytes", free_bytes)
+    async with serving(tmp_path, vfs) as node:
+        burst = [
+            asyncio.ensure_future(node.propose(put(b"%d" % n, bytes(10_000)), soon()))
+            for n in range(400)
+        ]
+        results = await asyncio.gather(*burst, return_exceptions=True)
+        errors = [result for result in results if isinstance(result, NodeError)]
+        assert {error.code for error in errors} == {kv.KV_NO_SPACE}
+        assert len(errors) < 350, "too much space was left"
+        assert free_bytes(tmp_path) > segment
+        for number in range(50):
+            await node.propose(delete(b"%d" % number), soon())
+
+
+@pytest.mark.slow
+async def test_large_values_do_not_exceed_kept_bytes(tmp_path: Path) -> None:
+    """Use so few changes that the default revision limit does not apply."""
+    kept_bytes = 4 << 20
+
+    async with serving(tmp_path, kept_bytes=kept_bytes, min_log_size=1 << 20) as node:
+        for n in range(400):
+            await node.propose(put(b"%d" % (n % 5), bytes(50_000)), soon())
+            await asyncio.sleep(0.004)  # so that few changes happen in one tick
+        # The five current values are never compacted.
+        await wait_until(lambda: node.state_machine.data_bytes <= kept_bytes * 5 // 4 + 5 * 50_000)
+        # Allow for a snapshot, the entries kept for followers, and those written meanwhile.
+        await wait_until(lambda: node.status().log_bytes < 10 << 20)
+
+
+async def test_jobs_run_in_order_with_callbacks_in_loop() -> None:
+    worker = DiskWorker(asyncio.get_running_loop())
+    loop_thread = threading.get_ident()
+    results: list[tuple[int | None, str]] = []
+
+    def job(number: int) -> int:
+        assert threading.get_ident() != loop_thread
+        if number == 3:
+            raise ValueError("three")
+        return number
+
+    def callback(result: int | None, error: Exception | None) -> None:
+        assert threading.get_ident() == loop_thread
+        results.append((result, str(error or "")))
+
+    for number in range(6):
+        worker.run(partial(job, number), callback)
+    await wait_until(lambda: len(results) == 6)
+    await asyncio.to_thread(worker.stop)
+    worker.run(partial(job, 7), callback)
+    await asyncio.sleep(0)
+    assert results == [(n, "") if n != 3 else (None, "three") for n in range(6)]
+
+
+NODE = 3
+SEGMENT = 32 << 10
+KEYS = prefix(b"a")
+PUT = changes.put(b"k", b"v")
+DELETE = changes.delete(KEYS)
+GROWING_CHANGES = [PUT, txn(DELETE.deletion, PUT.put), txn(failure=[PUT.put]), grant(7, 1000)]
+SHRINKING_CHANGES = [
+    DELETE,
+    txn(DELETE.deletion, failure=[DELETE.deletion]),
+    compact(5),
+    revoke(7),
+    keepalive(7),
+]
+MESSAGE = message(raft.MESSAGE_APPEND, log_term=1, index=1, commit=1, entries=(entry(1, 2, b"x"),))
+HEARTBEAT = message(raft.MESSAGE_HEARTBEAT, commit=1)
+
+
+def is_accepted(space: ResourceMonitor, change: commands.command_change, size: int = 100) -> bool:
+    error = space.check_command(as_command(change), size)
+    if error is None:
+        return True
+    assert error.code == kv.KV_NO_SPACE
+    assert error.executed == kv.KV_EXECUTED_NO
+    assert error.retry_after_ms > 0
+    return False
+
+
+MAX_BATCH_BYTES = 4096
+"""An upper bound on the bytes a test writes between two checks, including snapshot growth."""
+
+
+@given(st.lists(st.integers(0, 5 * SEGMENT), min_size=1), st.integers(0, SEGMENT))
+def test_level_decides_which_changes_are_accepted(
+    free_sizes: list[int], snapshot_size: int
+) -> None:
+    free = [0]
+    space = ResourceMonitor(NODE, SEGMENT, lambda: free[0])
+    for free_size in free_sizes:
+        free[0] = free_size
+        previous_level, level = space.level, space.check(snapshot_size)
+        reserve = space.reserve
+        # Accepted changes count against the free space until the next check.
+        for change in GROWING_CHANGES:
+            space.check(snapshot_size)
+            assert not is_accepted(space, change) or level is ResourceLevel.ENOUGH
+            if free[0] >= reserve + MAX_BATCH_BYTES and level is ResourceLevel.ENOUGH:
+                assert is_accepted(space, change)
+        level = space.check(snapshot_size)
+        for change in SHRINKING_CHANGES:
+            assert not is_accepted(space, change) or level is not ResourceLevel.NONE
+            if free[0] >= SEGMENT + MAX_BATCH_BYTES and level is not ResourceLevel.NONE:
+                assert is_accepted(space, change)
+        level = space.check(snapshot_size)
+        assert not space.accepts(MESSAGE) or level is not ResourceLevel.NONE
+        assert space.accepts(HEARTBEAT), "a full disk must not prevent votes and heartbeats"
+        if free[0] < SEGMENT:
+            assert level is ResourceLevel.NONE
+        elif free[0] < reserve:
+            assert level is not ResourceLevel.ENOUGH
+        if level < previous_level:
+            min_free = SEGMENT if previous_level is ResourceLevel.NONE else reserve
+            assert free[0] >= min_free + SEGMENT // 8 or level is not ResourceLevel.ENOUGH
+        assert space.check(snapshot_size) is level, "the level changed without a reason"
+
+
+def test_space_is_short_until_rejected_change_fits() -> None:
+    free = [3 * SEGMENT]
+    space = ResourceMonitor(NODE, SEGMENT, lambda: free[0])
+    assert space.check(0) is ResourceLevel.ENOUGH
+    assert not is_accepted(space, PUT, SEGMENT)
+    assert space.check(0) is ResourceLevel.RESERVE
+    assert not is_accepted(space, PUT, 1), "a small change used up the space for the large one"
+    free[0] = 5 * SEGMENT
+    assert space.check(0) is ResourceLevel.ENOUGH
+    assert is_accepted(space, PUT, SEGMENT)
+    free[0] = 3 * SEGMENT
+    assert space.check(0) is ResourceLevel.ENOUGH, (
+        "the large change still counted after it was accepted"
+    )
+
+
+def test_failed_check_is_not_retried_immediately() -> None:
+    def fail() -> int:
+        raise OSError("no")
+
+    space = ResourceMonitor(NODE, SEGMENT, fail)
+    for _ in range(3):
+        assert is_accepted(space, PUT, SEGMENT)
+        assert space.is_stale
+        with pytest.raises(OSError, match="no"):
+            space.check(0)
+        assert not space.is_stale
+
+
+def test_alarm_message_matches_level() -> None:
+    free = [10 * SEGMENT]
+    space = ResourceMonitor(NODE, SEGMENT, lambda: free[0])
+    space.check(0)
+    assert space.alarm_message() == ""
+    free[0] = 1
+    space.check(0)
+    assert space.alarm_message() == f"1 bytes are free on the disk of node {NODE}"
+    free[0] = 10 * SEGMENT
+    space.check(0)
+    assert space.alarm_message() == ""
+
+
+def test_disk_without_inodes_counts_as_full() -> None:
+    files = [15]  # the disk counts as full below 16, and recovers at 32
+    space = ResourceMonitor(NODE, SEGMENT, lambda: 1 << 40, free_files=lambda: files[0])
+    assert space.check(0) is not ResourceLevel.ENOUGH
+    assert "no free inodes" in space.alarm_message()
+    error = space.check_command(as_command(PUT), 100)
+    assert error is not None
+    assert "no free inodes" in error.message
+    files[0] = 31
+    assert space.check(0) is not ResourceLevel.ENOUGH
+    files[0] = 32
+    assert space.check(0) is ResourceLevel.ENOUGH
+    assert space.alarm_message() == ""
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    with small_disk(tmp_path) as directory:
+        yield directory
+
+
+def test_disk_filled_by_other_programs(disk: Path) -> None:
+    vfs = OsVfs()
+    space = ResourceMonitor(NODE, SEGMENT, lambda: vfs.free_bytes(disk))
+    assert space.check(0) is ResourceLevel.ENOUGH
+    assert space.has_room(SMALL_DISK_SIZE // 2)
+    (disk / "of-others").write_bytes(bytes(SMALL_DISK_SIZE - SEGMENT // 2))
+    assert space.check(0) is ResourceLevel.NONE
+    assert not space.has_room(1)
+    store = SnapshotStore(vfs, disk / "snapshots", OWNER)
+    writer = store.create(raft.snapshot_metadata(1, 1, NO_MEMBERS))
+    with pytest.raises(DiskFullError):
+        writer.write(bytes(SEGMENT))
+    writer.abort()
+    assert store.newest() is None
+    (disk / "of-others").unlink()
+    assert space.check(0) is ResourceLevel.ENOUGH
+    free = vfs.free_files(disk)
+    (disk / "of-others").touch()
+    assert vfs.free_files(disk) == free - 1

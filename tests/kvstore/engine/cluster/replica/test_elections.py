@@ -1,0 +1,180 @@
+"""Elections and votes, especially after a restart.
+
+A node that hears from a leader promises not to vote for anyone else for one election timeout. This
+promise is not persisted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from kvstore._generated import kv, raft
+from kvstore.engine.cluster.node.recovery import initial_log
+from kvstore.engine.results import Commit
+from kvstore.raft.election import ELECTION_TICKS
+from kvstore.raft.messages import MAX_INDEX
+from tests.kvstore.engine.cluster.replica.group import MS, SECOND, TICK, Group, put
+from tests.kvstore.records import member_change, message
+
+ELECTION_TIMEOUT = ELECTION_TICKS * TICK
+ELECTION_MESSAGES = {
+    raft.MESSAGE_VOTE,
+    raft.MESSAGE_PRE_VOTE,
+    raft.MESSAGE_VOTE_RESPONSE,
+    raft.MESSAGE_PRE_VOTE_RESPONSE,
+}
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_restarted_leader_is_reelected_immediately(seed: int) -> None:
+    """Restart the leader and one follower, which may vote at once since it promised this leader."""
+    group, leader = Group.settled(3, seed=seed)
+    term = leader.replica.term
+    follower, other = group.followers()
+    for member in group.nodes.values():
+        member.crash()
+    leader.start(led_term=term)
+    group.run(200 * MS)  # the leader needs the follower's vote
+    follower.start()
+    start = group.now
+    assert group.settle() is leader
+    assert group.now - start < 2 * TICK
+    assert leader.replica.term == term + 1
+    other.start()
+    group.settle()
+    assert leader.replica.term == term + 1
+
+
+@pytest.mark.parametrize("removed", [1, 2])
+def test_last_voter_waits_for_removed_leaders_lease(
+    removed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Check that the last voter waits, because a removed leader may lead until its lease ends."""
+    group, leader = Group.settled(2, apply_slice_ns=0)
+    old, last_voter = group[removed], group[3 - removed]  # the members are 1 and 2
+    if leader is not old:
+        leader.replica.transfer_leadership(old.id)
+        group.wait_until(lambda: old.replica.is_leader and last_voter.replica.leader == old.id)
+    group.change(old, put(b"k", b"old"))
+    reader = old.reader()
+    for _ in range(5):
+        old.get(b"k")
+        reader.read_under_lease(b"k")
+        group.run(2 * TICK)
+    assert reader.read_under_lease(b"k") is not None
+    group.propose(old, put(b"other"))
+    group.propose_members(old, member_change(raft.CONF_CHANGE_REMOVE_NODE, old.id))
+    call_soon, revision = old.call_soon, old.replica.state_machine.revision
+
+    def call_soon_unless_stuck(callback: Callable[[], None]) -> None:
+        # After the put, the old leader never gets to apply its removal.
+        if old.replica.state_machine.revision == revision:
+            call_soon(callback)
+
+    monkeypatch.setattr(old, "call_soon", call_soon_unless_stuck)
+    group.wait_until(lambda: last_voter.replica.state_machine.conf_state.voters == (last_voter.id,))
+    old.crash()
+    group.run(5 * MS)  # until the commit index is on disk, too
+    last_voter.crash()
+    last_voter.start()
+    start = group.now
+    group.wait_until(lambda: last_voter.ready_count)
+    assert group.now - start >= ELECTION_TIMEOUT - TICK
+    assert isinstance(group.change(last_voter, put(b"k", b"new")), Commit)
+    assert reader.read_under_lease(b"k") is None
+    # The node waits after every restart, because it may have made a promise just before.
+    last_voter.crash()
+    last_voter.start()
+    group.run(ELECTION_TIMEOUT - TICK)
+    assert last_voter.ready_count == 0
+    group.run(2 * TICK)
+    assert last_voter.ready_count == 1
+
+
+@pytest.mark.parametrize(("node", "is_known"), [(1, True), (5, False)])
+def test_restarted_single_voter_waits_for_possible_former_members(
+    node: int, *, is_known: bool
+) -> None:
+    """Restart the only voter after compacting its log.
+
+    Node ids only increase. So node 1 is the first member ever, but node 5 may have had
+    predecessors.
+    """
+    group = Group(0)
+    member = group.add(node)
+    info = raft.member_info(node, "", bytes(raft.DIRECTORY_ID_SIZE))
+    entries, member.disk.image.hard_state = initial_log([info])
+    member.disk.image.append(entries)
+    member.start(fresh=True)
+    group.settle()
+    member.crash()
+    member.start()
+    group.run(50 * MS)
+    assert member.ready_count == 1  # the log shows that there never was another member
+    member.compact()
+    member.crash()
+    member.start()
+    group.run(50 * MS)
+    assert member.ready_count == is_known
+    group.run(ELECTION_TIMEOUT)
+    assert member.ready_count == 1
+
+
+def test_missed_ticks_are_dropped() -> None:
+    group, leader = Group.settled(3)
+    follower = group.followers()[0]
+    follower.is_ticking = False  # as after a pause of the whole process
+    group.run(10 * SECOND)
+    group.sent.clear()
+    for _ in range(100):
+        follower.replica.tick()
+    group.run(20 * MS)
+    assert not ELECTION_MESSAGES & {message.type for message in group.sent}
+    assert group.leader() is leader
+
+
+def test_malformed_messages_are_ignored() -> None:
+    group, leader = Group.settled(3)
+    other = group.followers()[0].id
+    for kind, from_ in (
+        (raft.MESSAGE_APPEND, 0),  # 0 is not a valid node id
+        (raft.MESSAGE_SNAPSHOT, other),  # the snapshot is missing
+        (99, other),  # there is no such type
+        (raft.MESSAGE_APPEND_RESPONSE, 77),  # there is no such member
+    ):
+        leader.replica.step(message(kind, leader.id, from_))
+    group.run(SECOND)
+    assert not leader.failure_reason
+    commit = group.change(leader, put(b"k"), wait=kv.KV_WAIT_ALL)
+    assert commit.durable_nodes == 3
+
+
+def test_faulty_member_cannot_exhaust_the_terms() -> None:
+    group, leader = Group.settled(3)
+    other = group.followers()[0].id
+    for member in group.nodes.values():
+        member.replica.step(message(raft.MESSAGE_VOTE_RESPONSE, member.id, other, term=MAX_INDEX))
+    leader.crash()
+    group.run(SECOND)
+    leader.start()
+    assert isinstance(group.change(group.settle(), put(b"k")), Commit)
+
+
+def test_time_under_a_leader_is_measured() -> None:
+    group, leader = Group.settled(3)
+    follower = group.followers()[0]
+
+    def leader_known_ns() -> int:
+        return follower.replica.cluster_view.leader_known_ns(group.now)
+
+    group.run(10 * SECOND)
+    assert 10 * SECOND <= leader_known_ns() < 11 * SECOND
+    leader.crash()
+    group.wait_until(lambda: not follower.replica.leader)
+    group.run(0)
+    assert leader_known_ns() == 0
+    group.settle()
+    group.run(SECOND)
+    assert SECOND <= leader_known_ns() < 10 * SECOND

@@ -1,0 +1,164 @@
+"""The client of etcd: members that fail, lost replies, certificates and passwords."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import aclosing
+from functools import partial
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
+from kvstore.engine.errors import NodeError
+from kvstore.engine.etcd.client import KEEP_ALIVE, LEASE_GRANT, PUT, RANGE, WATCH, EtcdClient
+from rpcgen_py.runtime.tls import TlsOptions
+from tests.certificates import Authority, authority
+from tests.kvstore.engine.etcd.cluster import StartEtcd
+
+pytestmark = pytest.mark.slow
+
+GET = pb.RangeRequest(key=b"k")
+LOGINS = r'grpc_server_handled_total{grpc_code="OK",grpc_method="Authenticate",.*}'
+"""The metric that counts logins."""
+
+
+def soon(seconds: float = 60.0) -> float:
+    """Return a deadline."""
+    return asyncio.get_running_loop().time() + seconds
+
+
+def put(value: bytes = b"v") -> pb.PutRequest:
+    return pb.PutRequest(key=b"k", value=value)
+
+
+async def error_of(client: EtcdClient, seconds: float = 1.0) -> NodeError:
+    """Return the error of a put."""
+    with pytest.raises(NodeError) as excinfo:
+        await client.call(PUT, put(), soon(seconds))
+    return excinfo.value
+
+
+async def fails_with(client: EtcdClient, reason: str) -> bool:
+    """Return whether puts fail for a reason, which a busy machine may not find out in a second."""
+    for seconds in (1.0, 5.0, 25.0):
+        if reason in (await error_of(client, seconds)).message:
+            return True
+    return False
+
+
+async def test_calls_move_to_next_member(etcd_cluster: StartEtcd) -> None:
+    etcd = await asyncio.to_thread(partial(etcd_cluster, members=3))
+    client = EtcdClient(etcd.options)
+    for member in (0, 1):
+        await client.call(PUT, put(b"%d" % member), soon())
+        await asyncio.to_thread(etcd.kill, member)
+        if member == 0:  # after the second kill, there is no quorum
+            reply = await client.call(RANGE, GET, soon())
+            assert reply.kvs[0].value == b"0"
+    error = await error_of(client, 8.0)  # etcd gives up after 7 s
+    assert error.message.startswith("etcd cannot answer: ")
+
+
+async def test_lost_reply_is_reported(etcd_cluster: StartEtcd) -> None:
+    etcd = await asyncio.to_thread(partial(etcd_cluster, members=3))
+    client = EtcdClient(etcd.options)
+    await client.call(PUT, put(), soon())
+    with etcd.frozen(0):
+        error = await error_of(client)
+        assert (error.code, error.executed) == (kv.KV_DEADLINE, kv.KV_EXECUTED_UNKNOWN)
+        assert error.message.endswith("; the change may still happen")
+        pending_get = asyncio.create_task(client.call(RANGE, GET, soon()))
+        pending_put = asyncio.create_task(error_of(client, 60.0))
+        status = await client.check()  # ends both calls to the frozen member
+        assert status is not None
+        assert (await pending_get).kvs  # from the next member
+        assert (await pending_put).executed == kv.KV_EXECUTED_UNKNOWN
+        await client.call(PUT, put(), soon())
+
+
+async def test_change_is_not_sent_to_frozen_member(etcd_cluster: StartEtcd) -> None:
+    """Its result would be unknown, though it is certain that the others rejected it."""
+    etcd = await asyncio.to_thread(partial(etcd_cluster, members=3))
+    leader = await asyncio.to_thread(etcd.leader)
+    first, second = (member for member in range(3) if member != leader)
+    endpoints = tuple(etcd.endpoints[member] for member in (leader, first, second))
+    client = EtcdClient(replace(etcd.options, endpoints=endpoints))
+    await asyncio.to_thread(etcd.kill, first)
+    with etcd.frozen(leader):
+        assert await client.check() is not None
+        error = await error_of(client, 3.0)
+        assert error.executed == kv.KV_EXECUTED_NO
+        for reason in ("no leader", "Connection refused", "it does not answer"):
+            assert reason in error.message
+
+
+async def test_certificates_are_checked(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
+    etcd = await asyncio.to_thread(partial(etcd_cluster, authority=authority()))
+    own = authority().client
+    stranger = Authority(tmp_path, "Another Authority").client
+    files = TlsOptions(ca=own.ca, cert=str(tmp_path / "cert"), key=str(tmp_path / "key"))
+    client = EtcdClient(replace(etcd.options, tls=files))
+    assert await fails_with(client, "No such file")
+    for tls in (stranger, own):  # files that are replaced are read again
+        shutil.copyfile(tls.cert, files.cert)
+        shutil.copyfile(tls.key, files.key)
+        if tls is stranger:
+            assert await fails_with(client, "ertificate")
+    await client.call(PUT, put(), soon())
+    for tls, reason in ((replace(own, ca=stranger.ca), "UnknownIssuer"), (None, "may need TLS")):
+        assert await fails_with(EtcdClient(replace(etcd.options, tls=tls)), reason)
+
+
+async def test_logins_move_to_next_member(etcd_cluster: StartEtcd) -> None:
+    """Otherwise, each would wait for those ahead of it, and then for the frozen member."""
+    etcd = await asyncio.to_thread(partial(etcd_cluster, members=3, user="root"))
+    await EtcdClient(etcd.options).call(PUT, put(), soon())
+    client = EtcdClient(etcd.options)
+    with etcd.frozen(0):
+        calls = [asyncio.create_task(client.call(RANGE, GET, soon())) for _ in range(3)]
+        await asyncio.sleep(0.1)  # until all of them wait
+        assert await client.check() is not None
+        async with asyncio.timeout(20):
+            assert all(reply.kvs for reply in await asyncio.gather(*calls))
+
+
+async def test_user_logs_in_again(etcd_cluster: StartEtcd) -> None:
+    etcd = await asyncio.to_thread(partial(etcd_cluster, "--auth-token-ttl=1", user="root"))
+    client = EtcdClient(etcd.options)
+    await client.call(PUT, put(), soon())
+    await asyncio.sleep(4)  # the token expires
+    create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k"))
+    responses = client.stream(WATCH, create)
+    response = await anext(responses)
+    assert (response.created, response.canceled) == (True, False)
+    await responses.aclose()
+    await client.call(LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=60), soon())
+    await asyncio.sleep(4)
+    logins = etcd.metric(LOGINS)
+    assert (await client.call(KEEP_ALIVE, pb.LeaseKeepAliveRequest(ID=7), soon())).TTL == 60
+    assert etcd.metric(LOGINS) == logins > 0  # each takes 0.1 s
+    await asyncio.gather(*(client.call(PUT, put(), soon()) for _ in range(20)))
+    for password, reason in (("wrong", "authentication failed"), ("", "user name is empty")):
+        user = etcd.options.user if password else ""
+        stranger = EtcdClient(replace(etcd.options, user=user, password=password))
+        error = await error_of(stranger, 60.0)
+        assert (error.code, error.executed) == (kv.KV_FAILED, kv.KV_EXECUTED_NO)
+        assert reason in error.message
+        assert "--etcd-login" in error.message
+
+
+async def test_watches_share_login(etcd_cluster: StartEtcd) -> None:
+    """Each login takes 0.1 s, and all other calls wait for it."""
+    etcd = await asyncio.to_thread(partial(etcd_cluster, user="root"))
+    client = EtcdClient(etcd.options)
+    await client.call(PUT, put(), soon())
+    logins = etcd.metric(LOGINS)
+    create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k"))
+    for _ in range(3):
+        async with aclosing(client.stream(WATCH, create)) as responses:
+            assert not (await anext(responses)).canceled
+    assert etcd.metric(LOGINS) == logins

@@ -1,0 +1,418 @@
+"""`kvctl cluster` starts, inspects, stops and wipes local clusters, and touches nothing else."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+import pytest
+
+from kvstore.cli.exit_codes import ExitCode, SignalInterrupt
+from kvstore.local_cluster import cluster as local_cluster
+from kvstore.local_cluster.directory import ClusterDirectory, ClusterError, LocalNode
+from kvstore.storage.directory import DirectoryLock
+from tests.kvstore.api.nfs.mounted import mount
+from tests.kvstore.cluster import Kvd, kvctl, run_at_terminal, run_in_threads
+from tests.ports import free_ports
+
+
+def cluster(directory: Path, *arguments: str) -> subprocess.CompletedProcess[bytes]:
+    """Run `kvctl cluster`. If no port is given for a new cluster, pick an unused one."""
+    if arguments[:2] == ("start", "-n") and len(arguments) == 3:
+        arguments += (f"--port={free_ports(int(arguments[2]))[0]}",)
+    if arguments[0] == "start":
+        arguments += ("--no-rpcbind",)
+    return kvctl("cluster", arguments[0], f"--dir={directory}", *arguments[1:])
+
+
+def states(directory: Path) -> list[dict[str, Any]]:
+    return json.loads(cluster(directory, "status", "-o", "json").stdout)
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Iterator[Path]:
+    """Yield a directory, and wipe its cluster after the test."""
+    path = tmp_path / "cluster"
+    yield path
+    result = cluster(path, "wipe", "--yes")
+    assert result.returncode == 0, result.stderr
+
+
+def node_pid(directory: Path) -> int | None:
+    return ClusterDirectory(directory).nodes()[0].pid()
+
+
+def test_cluster_lifecycle(directory: Path) -> None:
+    start = cluster(directory, "start", "-n", "1")
+    assert start.returncode == 0, start.stderr
+    assert b"1 node is ready" in start.stderr
+    (page,) = re.findall(r"status page: (http://127.0.0.1:\d+/)\n", start.stderr.decode())
+    with urlopen(page) as reply:  # noqa: S310 (a page of this host)
+        assert reply.read().startswith(b"<!doctype html>")
+    address = page.removeprefix("http://").rstrip("/")
+    hint = f"for etcd's clients: etcdctl --endpoints={address} put mykey hello\n"
+    assert start.stderr.decode().endswith(hint)
+    server = start.stdout.decode().strip().removeprefix("export KVCTL_SERVER=")
+    assert kvctl("put", "k", "v", server=server).returncode == 0
+
+    (state,) = states(directory)
+    assert (state["role"], state["server"], state["error"]) == ("leader", server, "")
+    first = node_pid(directory)
+    assert state["pid"] == first
+    table = cluster(directory, "status").stdout.decode().splitlines()
+    assert table[0].split()[:6] == ["SERVER", "NODE", "ID", "PID", "ROLE", "TERM"]
+    assert server in table[1]
+
+    restart = cluster(directory, "start")
+    assert (restart.returncode, restart.stdout) == (0, start.stdout)
+    assert node_pid(directory) == first
+
+    assert cluster(directory, "stop").returncode == 0
+    assert node_pid(directory) is None
+    assert cluster(directory, "stop").returncode == 0
+    assert states(directory)[0]["role"] == "stopped"
+    assert cluster(directory, "status").returncode == 1
+
+    assert cluster(directory, "start", "--nfs").returncode == 0
+    assert kvctl("get", "k", server=server).stdout == b"v\n"
+    with mount(server) as volume:
+        assert volume.read("k") == b"v"
+    logged = cluster(directory, "logs", "--lines=100").stdout.decode()
+    assert logged.count("ready at") == 2
+    assert all(line.startswith("node 1 | ") for line in logged.splitlines())
+
+    assert cluster(directory, "wipe", "--yes").returncode == 0
+    assert not directory.exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_running", [True, False])
+def test_start_skips_removed_node(directory: Path, *, is_running: bool) -> None:
+    """The node learns of its removal while it is running, or from its peers at startup."""
+    start = cluster(directory, "start", "-n", "3")
+    servers = start.stdout.decode().strip().removeprefix("export KVCTL_SERVER=").split(",")
+    node_states = states(directory)
+    removed_id = next(state["node_id"] for state in node_states if state["role"] == "follower")
+    remaining_servers = ",".join(
+        server for number, server in enumerate(servers, 1) if number != removed_id
+    )
+    removed_file = directory / f"node-{removed_id}" / "data" / "removed"
+    line = f"kvctl: node {removed_id} was removed from its cluster"
+    if not is_running:
+        os.kill(node_states[removed_id - 1]["pid"], signal.SIGKILL)
+    removal = kvctl("--timeout=20", "member", "remove", str(removed_id), server=remaining_servers)
+    assert removal.returncode == 0, removal.stderr
+    if is_running:
+        deadline = time.monotonic() + 15
+        while not removed_file.exists() and time.monotonic() < deadline:
+            time.sleep(0.05)
+        assert line in cluster(directory, "status").stderr.decode().splitlines()
+        assert cluster(directory, "stop").returncode == 0
+    for _ in range(2):
+        restart = cluster(directory, "start")
+        output = restart.stderr.decode()
+        assert restart.returncode == 0, output
+        assert output.count(line) == 1, output
+        assert "2 nodes are ready" in output
+        assert restart.stdout.decode() == f"export KVCTL_SERVER={remaining_servers}\n"
+    warnings = cluster(directory, "status").stderr.decode().splitlines()
+    assert warnings == [line]
+    assert (
+        kvctl("put", "k", "v", server=remaining_servers).stdout == b"OK (replicated to 2 nodes)\n"
+    )
+
+
+@pytest.mark.slow
+def test_start_restarts_killed_node(directory: Path) -> None:
+    assert cluster(directory, "start", "-n", "1").returncode == 0
+    pid = node_pid(directory)
+    assert pid is not None
+    os.kill(pid, signal.SIGKILL)
+    deadline = time.monotonic() + 10
+    while node_pid(directory) and time.monotonic() < deadline:
+        time.sleep(0.01)
+    assert cluster(directory, "start").returncode == 0
+    assert node_pid(directory) != pid
+    assert states(directory)[0]["role"] == "leader"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_own_key", [False, True])
+def test_policy_does_not_hide_nodes(directory: Path, tmp_path: Path, *, has_own_key: bool) -> None:
+    key = [f"--cluster-key-file={tmp_path}/key"] if has_own_key else []
+    port = f"--port={free_ports(1)[0]}"
+    assert cluster(directory, "start", "-n", "1", port, *key).returncode == 0
+    server = ClusterDirectory(directory).nodes()[0].address
+    policy = kvctl(*key, "--timeout=60", "policy", "set", "-", server=server, stdin=b"# nobody")
+    assert policy.returncode == 0
+    assert cluster(directory, "status", *key).returncode == 0
+    assert cluster(directory, "start", *key).returncode == 0
+
+
+@pytest.mark.slow
+def test_stop_ignores_reused_pid(directory: Path) -> None:
+    assert cluster(directory, "start", "-n", "1").returncode == 0
+    assert cluster(directory, "stop").returncode == 0
+    with subprocess.Popen(["sleep", "60"]) as other:
+        try:
+            for stale in (str(other.pid), "nonsense"):
+                (directory / "node-1" / "kvd.pid").write_text(stale)
+                assert states(directory)[0]["role"] == "stopped"
+                assert cluster(directory, "stop").returncode == 0
+                assert other.poll() is None
+        finally:
+            other.kill()
+
+
+@pytest.mark.slow
+def test_port_conflicts_are_reported(directory: Path, tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    assert cluster(directory, "start", "-n", "1", f"--port={port}").returncode == 0
+    assert states(directory)[0]["server"] == f"localhost:{port}"
+    second = cluster(tmp_path / "second", "start", "-n", "1", f"--port={port}")
+    assert second.returncode == ExitCode.UNAVAILABLE
+    assert f"port {port}: already in use".encode() in second.stderr
+    larger = cluster(directory, "start", "-n", "2")
+    assert larger.returncode == ExitCode.USAGE
+    assert b"already contains a 1-node cluster" in larger.stderr
+
+
+@pytest.mark.slow
+def test_start_fails_if_port_is_taken(directory: Path, tmp_path: Path) -> None:
+    assert cluster(directory, "start", "-n", "1").returncode == 0
+    (node,) = states(directory)
+    assert cluster(directory, "stop").returncode == 0
+    with Kvd(tmp_path / "other", port=int(node["server"].rpartition(":")[2])) as other:
+        result = cluster(directory, "start")
+        assert (result.stdout, result.returncode) == (b"", ExitCode.UNAVAILABLE)
+        assert f"port {other.port}: already in use; ".encode() in result.stderr
+    assert cluster(directory, "start").returncode == 0
+
+
+def test_failed_start_leaves_no_process(directory: Path) -> None:
+    key_file = directory.with_name("key")
+    key_file.mkdir()  # in the way
+    result = cluster(directory, "start", "--nodes=1", f"--cluster-key-file={key_file}")
+    assert result.returncode == ExitCode.UNAVAILABLE
+    assert b"node 1 exited: kvd: " in result.stderr
+    assert states(directory)[0]["pid"] is None
+
+
+def test_unusable_directory_is_named(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("in the way")
+    result = cluster(tmp_path / "file" / "cluster", "start", "-n", "1")
+    assert result.returncode == ExitCode.UNAVAILABLE
+    assert b"cannot use " in result.stderr
+    assert b"choose another directory with --dir" in result.stderr
+
+
+@pytest.mark.slow
+def test_wipe_keeps_other_files(tmp_path: Path) -> None:
+    (tmp_path / "precious").write_text("mine")
+    assert cluster(tmp_path, "wipe", "--yes").returncode == 0
+    assert cluster(tmp_path, "stop").returncode == 1
+    assert cluster(tmp_path, "start", "-n", "1").returncode == 0
+    assert cluster(tmp_path, "wipe", "--yes").returncode == 0
+    assert [path.name for path in tmp_path.iterdir()] == ["precious"]
+
+
+@pytest.mark.parametrize("name", ["node-1/wal/file", "node-7/file", "tls/node.key", "directory-id"])
+def test_new_cluster_does_not_take_over_files(directory: Path, name: str) -> None:
+    (directory / name).parent.mkdir(parents=True)
+    (directory / name).write_text("mine")
+    result = cluster(directory, "start", "-n", "1")
+    assert cluster(directory, "wipe", "--yes").returncode == 0
+    assert (directory / name).read_text() == "mine"
+    assert result.returncode == ExitCode.USAGE
+    assert f"{directory}: contains {name.partition('/')[0]}, ".encode() in result.stderr
+
+
+def test_wipe_keeps_files_that_were_added(directory: Path) -> None:
+    directory.mkdir()
+    ClusterDirectory(directory).create([9001])
+    (directory / "tls").mkdir()
+    (directory / "node-1" / "data").mkdir()
+    names = ("lock", "node-1/backup", "node-1/data/backup", "tls/node.key")
+    files = {directory / name for name in names}
+    for file in files:
+        file.write_text("mine")
+    result = cluster(directory, "wipe", "--yes")
+    assert (result.returncode, f"kept {directory}/node-1, ".encode() in result.stderr) == (0, True)
+    assert set(filter(Path.is_file, directory.rglob("*"))) == files
+
+
+def test_wipe_rejects_cluster_file_of_other_program(tmp_path: Path) -> None:
+    file = tmp_path / "cluster.json"
+    file.write_text('{"nodes": [{"id": 1, "port": 7000, "host": "db1"}]}')
+    assert (cluster(tmp_path, "wipe", "--yes").returncode, file.exists()) == (1, True)
+
+
+def test_wipe_follows_data_that_was_moved(directory: Path, tmp_path: Path) -> None:
+    directory.mkdir()
+    (node,) = ClusterDirectory(directory).create([9001])
+    (tmp_path / "disk" / "wal").mkdir(parents=True)
+    node.data.symlink_to(tmp_path / "disk")
+    assert cluster(directory, "wipe", "--yes").returncode == 0
+    assert list((tmp_path / "disk").iterdir()) == []
+
+
+@pytest.mark.slow
+def test_stop_saves_node_whose_files_were_deleted(directory: Path) -> None:
+    """Delete the pid file, too."""
+    start = cluster(directory, "start", "-n", "1")
+    server = start.stdout.decode().strip().removeprefix("export KVCTL_SERVER=")
+    assert kvctl("put", "k", "v", server=server).returncode == 0
+    shutil.rmtree(directory / "node-1")
+    assert b"stopping node 1" in cluster(directory, "stop").stderr
+    assert b"no node is running" in cluster(directory, "stop").stderr
+    assert cluster(directory, "start").returncode == 0
+    assert kvctl("get", "k", server=server).stdout == b"v\n"
+
+
+def test_wipe_keeps_data_of_node_started_by_hand(directory: Path) -> None:
+    directory.mkdir()
+    (node,) = ClusterDirectory(directory).create([9001])
+    node.data.mkdir()
+    with DirectoryLock(node.data):  # as kvd does
+        result = cluster(directory, "wipe", "--yes")
+    assert (result.returncode, node.data.exists()) == (1, True), result.stderr
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_restored_cluster_starts_and_is_not_wiped(kvd: Kvd, tmp_path: Path, count: int) -> None:
+    backup, restored = str(tmp_path / "backup"), tmp_path / "restored"
+    members = ",".join(f"{i}@127.0.0.1:{port}" for i, port in enumerate(free_ports(count), 4))
+    kvd.ctl("put", "k", "saved")
+    kvd.ctl("snapshot", "save", backup)
+    output = kvd.ctl("snapshot", "restore", backup, f"--dir={restored}", f"--members={members}")
+    (restored / "node-4" / "data").mkdir()  # where a new cluster would have its data
+    try:
+        start = cluster(restored, "start")
+        servers = start.stdout.decode().strip().removeprefix("export KVCTL_SERVER=")
+        wipe = cluster(restored, "wipe", "--yes")
+        assert (wipe.returncode, b"restored" in wipe.stderr) == (1, True), wipe.stderr
+        assert kvctl("get", "k", server=servers).stdout == b"saved\n", start.stderr
+    finally:
+        cluster(restored, "stop")
+    assert f"kvctl cluster start --dir={restored}".encode() in output
+
+
+def test_restore_keeps_cluster_file(kvd: Kvd, directory: Path) -> None:
+    directory.mkdir()
+    nodes = ClusterDirectory(directory).create([9001])
+    kvd.ctl("snapshot", "save", backup := str(directory / "backup"))
+    result = kvctl("snapshot", "restore", backup, f"--dir={directory}", "--members=2@localhost:9")
+    assert (result.returncode, ClusterDirectory(directory).nodes()) == (1, nodes)
+
+
+@pytest.mark.slow
+def test_wipe_needs_confirmation(directory: Path) -> None:
+    assert cluster(directory, "start", "-n", "1").returncode == 0
+    result = cluster(directory, "wipe")
+    assert result.returncode == ExitCode.USAGE
+    assert b"--yes" in result.stderr
+    for reply, code in ((b"\n", 1), (b"n\n", 1), (b"y\n", 0)):
+        assert states(directory)[0]["role"] == "leader"
+        result = run_at_terminal(reply, "cluster", "wipe", f"--dir={directory}")
+        assert result.returncode == code, result.stderr
+        assert (
+            f"Delete the cluster in {directory} and all its data? [y/N]".encode() in result.stderr
+        )
+    assert not directory.exists()
+
+
+@pytest.mark.slow
+def test_concurrent_starts_create_one_cluster(directory: Path) -> None:
+    results: list[Any] = []
+    run_in_threads(*[lambda: results.append(cluster(directory, "start", "-n", "1"))] * 3)
+    assert any(result.returncode == 0 for result in results)
+    for result in results:
+        assert result.returncode == 0 or b"in use by another kvctl" in result.stderr
+    assert len([state for state in states(directory) if state["role"] == "leader"]) == 1
+
+
+def test_process_ignoring_sigterm_is_killed(tmp_path: Path) -> None:
+    node = LocalNode(1, 9001, tmp_path)
+    script = "import signal as s, time; s.signal(s.SIGTERM, s.SIG_IGN); print('up', flush=True)"
+    node.launch([sys.executable, "-c", f"{script}; time.sleep(60)"])
+    deadline = time.monotonic() + 10
+    while node.log.read_text() != "up\n" and time.monotonic() < deadline:
+        time.sleep(0.01)
+    exited_cleanly = node.stop(grace=0.2)
+    assert not exited_cleanly
+    assert node.pid() is None
+    assert node.stop(grace=0.2)  # True: there is nothing to kill
+
+
+@pytest.fixture
+def silent_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return the directory for a new cluster, whose nodes will never reply."""
+    script = tmp_path / "kvd"
+    script.write_text("#!/bin/sh\nexec sleep 60\n")
+    script.chmod(0o700)
+    # `start` looks for kvd next to the Python executable.
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
+    return tmp_path / "cluster"
+
+
+def test_start_without_leader_stops_nodes(silent_cluster: Path) -> None:
+    options = local_cluster.StartOptions(nodes=2, timeout=0.3)
+    with pytest.raises(ClusterError, match="node 1, node 2 did not reply"):
+        local_cluster.start(ClusterDirectory(silent_cluster), options, lambda text: None)
+    assert [node.pid() for node in ClusterDirectory(silent_cluster).nodes()] == [None, None]
+
+
+def test_ports_are_reserved_during_start(silent_cluster: Path) -> None:
+    """Try to bind each port, as another cluster that starts at the same moment would."""
+    ports: list[int] = []
+
+    def check_port(text: str) -> None:
+        if text.startswith("starting node"):
+            ports.append(int(text.rpartition(":")[2]))
+            with pytest.raises(OSError, match="in use"):
+                socket.create_server(("127.0.0.1", ports[-1]))
+            with pytest.raises(ClusterError, match=f"port {ports[-1]}: already in use"):
+                local_cluster.start(
+                    ClusterDirectory(silent_cluster.with_name("other")),
+                    local_cluster.StartOptions(nodes=1, port=ports[-1]),
+                    lambda _: None,
+                )
+
+    with pytest.raises(ClusterError, match="did not reply"):
+        local_cluster.start(
+            ClusterDirectory(silent_cluster),
+            local_cluster.StartOptions(nodes=2, timeout=0.1),
+            check_port,
+        )
+    assert len(ports) == 2
+
+
+def test_interrupted_start_stops_its_nodes(silent_cluster: Path) -> None:
+    pids: list[int] = []
+
+    def interrupt(text: str) -> None:
+        if text == "waiting for a leader":
+            pids.extend(
+                process
+                for node in ClusterDirectory(silent_cluster).nodes()
+                if (process := node.pid()) is not None
+            )
+            raise SignalInterrupt(signal.SIGINT)
+
+    with pytest.raises(SignalInterrupt):
+        local_cluster.start(
+            ClusterDirectory(silent_cluster), local_cluster.StartOptions(nodes=3), interrupt
+        )
+    assert len(pids) == 3
+    assert [node.pid() for node in ClusterDirectory(silent_cluster).nodes()] == [None] * 3
