@@ -6,7 +6,6 @@ import asyncio
 import os
 import select
 import sys
-from math import ceil
 from operator import attrgetter
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -18,14 +17,8 @@ from rpcgen_py.runtime.server_core import Call, ServerConnection
 from rpcgen_py.runtime.transport.aio.handlers import DEFERRED, SMALL_CALL
 from rpcgen_py.runtime.transport.aio.sockets import Receiver, receive_buffer, transport_peer
 from rpcgen_py.runtime.transport.connection import clamp_delay
-from rpcgen_py.runtime.transport.limits import (
-    INCOMPLETE_LOG_DELAY,
-    PARTIAL_CALL_FACTOR,
-    TRUSTED,
-    IdleEvictor,
-    MemoryQuota,
-    log_incomplete_call,
-)
+from rpcgen_py.runtime.transport.idleness import IdleEvictor, IdlePolicy
+from rpcgen_py.runtime.transport.limits import TRUSTED, MemoryQuota
 from rpcgen_py.runtime.transport.listeners import shut_down
 from rpcgen_py.runtime.transport.sockets import MIN_PROGRESS, await_events, unacknowledged_bytes
 
@@ -72,8 +65,8 @@ class Connections:
     `on_accept` gets each new TCP connection, as `AsyncServer.on_accept` describes. `AsyncServer`
     also explains `on_limit` and `evict_active`. `streams` has the connections, oldest first.
 
-    Idle time is counted in ticks, so that a call need not read the clock. The server calls `sweep`
-    every `tick` seconds.
+    Idle time grows in ticks, so that a call need not read the clock. The server calls `sweep` every
+    `tick` seconds.
     """
 
     def __init__(
@@ -92,8 +85,7 @@ class Connections:
         idle_timeout, evict_after = runner.limits.idle_timeout, runner.limits.evict_after
         shortest = min(idle_timeout, 2 * evict_after, runner.limits.handshake_timeout)
         self.tick = max(shortest / _MIN_TICKS, _MIN_TICK)
-        self.incomplete_ticks = ceil(INCOMPLETE_LOG_DELAY / self.tick)
-        self._evictor: IdleEvictor[ServerStream] = IdleEvictor(evict_after / self.tick)
+        self._evictor: IdleEvictor[ServerStream] = IdleEvictor(evict_after)
 
     def add(self, stream: ServerStream) -> bool:
         """Add a new connection. Return False if there are too many, and none can be closed."""
@@ -123,7 +115,7 @@ class Connections:
         if stream is None and self._evict_active:
             # Among equals, `max` takes the oldest. So the new connection stays for its first calls.
             candidates = (s for s in self.streams if not (s.is_trusted or s in self._closing))
-            stream = max(candidates, key=attrgetter("quiet_ticks"), default=None)
+            stream = max(candidates, key=attrgetter("quiet_time"), default=None)
         if stream is None:
             return False
         self._closing.add(stream)
@@ -179,7 +171,7 @@ class Connections:
         """Close the connections that have been idle for too long."""
         self._evictor.refresh_idle_times()
         for stream in tuple(self.streams):
-            stream.tick()
+            stream.sweep(self.tick)
 
 
 class ServerStream(Receiver):
@@ -200,21 +192,20 @@ class ServerStream(Receiver):
         "_drop_timer",
         "_finished_calls",
         "_held_back",
+        "_idle_policy",
         "_initial_data",
         "_is_flush_scheduled",
         "_is_queued",
         "_max_queued",
         "_parser",
-        "_partial_size",
         "_peer",
         "_reading_ended",
         "_replies",
         "_runner",
-        "_stalled_ticks",
         "_transport",
         "_transport_name",
         "_writing_paused",
-        "quiet_ticks",
+        "quiet_time",
         "unsent",
     )
 
@@ -253,9 +244,7 @@ class ServerStream(Receiver):
         self._held_back = False  # whether calls are held back, and reading is paused
         self._is_queued = False  # True while waiting for a turn or for capacity
         self._reading_ended = False  # whether nothing more will be read
-        self.quiet_ticks = 0.0  # since the last call or reply
-        self._partial_size = 0  # bytes of an incomplete call at the last tick
-        self._stalled_ticks = 0  # ticks since that number changed
+        self.quiet_time = 0.0  # seconds since the last call or reply
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -264,6 +253,7 @@ class ServerStream(Receiver):
             self._transport.abort()  # the other server has its own copy of the socket
             return
         self._connection = ServerConnection(peer)
+        self._idle_policy = IdlePolicy(self._runner.limits, self._parser, peer)
         if not self._connections.add(self):
             # During shutdown, clients may still connect before the listener is closed.
             if not self._connections.runner.is_stopping:
@@ -302,7 +292,7 @@ class ServerStream(Receiver):
             self._parser.feed(data)
             self._serve()
             return
-        self.quiet_ticks = 0
+        self.quiet_time = 0
         connection = self._connection
         fast_path = connection.fast_path
         if fast_path is not None and self._try_fast_path(fast_path, data):
@@ -376,7 +366,7 @@ class ServerStream(Receiver):
         It has probably disconnected, so notify the handlers that their calls are cancelled.
         """
         self._reading_ended = True
-        self.quiet_ticks = 0
+        self.quiet_time = 0
         self._connection.cancel()
         self._close_if_done()
         return True
@@ -421,7 +411,7 @@ class ServerStream(Receiver):
     def _stop_reading(self) -> None:
         if not self._reading_ended:
             self._reading_ended = True
-            self.quiet_ticks = 0
+            self.quiet_time = 0
             self._held_back = False
             if not self._transport.is_closing():
                 self._transport.pause_reading()
@@ -430,30 +420,20 @@ class ServerStream(Receiver):
         """Notify the running handlers that their calls are cancelled."""
         self._connection.cancel()
 
-    def tick(self) -> None:
-        """Count a tick. Close the connection if it has been idle for too long."""
+    def sweep(self, interval: float) -> None:
+        """Close the connection if it has been idle too long. Called every `interval` seconds."""
         if self._held_back or self._writing_paused:
-            self.quiet_ticks = 0
+            self.quiet_time = 0
             if self._held_back and self._call_count and self._has_hung_up():
                 self._connection.cancel()
             return
+        self.quiet_time += interval
         if self._call_count and not self._reading_ended:
-            self.quiet_ticks += 1  # for `evict_active` only: the reply resets it
-            return
-        size, missing = self._parser.buffered_size, self._parser.fragment_remaining
-        received, self._partial_size = size - self._partial_size, size
-        limits, tick = self._runner.limits, self._connections.tick
-        self.quiet_ticks += 1
-        if received == size > 0:  # a call has begun, perhaps after a long pause
-            self.quiet_ticks = 0
-        elif received > 0:  # a client that sends a large call fast enough is not idle
-            self.quiet_ticks = max(0, self.quiet_ticks - limits.max_transfer_time(received) / tick)
-        is_stalled = size > 0 or self._reading_ended
-        if self.quiet_ticks * tick > limits.max_idle_time(is_stalled=is_stalled):
+            return  # the time counts for `evict_active` only: the reply resets it
+        policy = self._idle_policy
+        self.quiet_time = max(0, self.quiet_time - policy.check_progress(interval))
+        if policy.has_timed_out(self.quiet_time, has_stopped_sending=self._reading_ended):
             self.drop_idle()
-        self._stalled_ticks = self._stalled_ticks + 1 if missing and not received else 0
-        if self._stalled_ticks == self._connections.incomplete_ticks:
-            log_incomplete_call(self._connection.peer, missing)
 
     def _has_hung_up(self) -> bool:
         """Return whether the client has disconnected, while reading is paused.
@@ -471,7 +451,7 @@ class ServerStream(Receiver):
         return TRUSTED in self._connection.state
 
     def idle_time(self) -> float:
-        """Return the ticks since the last call, or 0 while the connection is in use."""
+        """Return the seconds since the last call, or 0 while the connection is in use."""
         if (
             self._call_count
             or self._held_back
@@ -480,9 +460,7 @@ class ServerStream(Receiver):
             or self.is_trusted
         ):
             return 0
-        if self._parser.between_records:
-            return self.quiet_ticks
-        return self.quiet_ticks / PARTIAL_CALL_FACTOR  # a slow client may still be sending
+        return self._idle_policy.eviction_time(self.quiet_time)
 
     def drop(self) -> None:
         """Abort the connection."""
@@ -534,7 +512,7 @@ class ServerStream(Receiver):
                     if self._held_back:
                         self._resume_reading()
                     break
-                self.quiet_ticks = 0
+                self.quiet_time = 0
                 data, start, end = record
                 if not start:  # it was reassembled from fragments, which can be slow
                     calls_left = 0
@@ -645,7 +623,7 @@ class ServerStream(Receiver):
             self._reading_ended or self._writing_paused or self._held_back or self._finished_calls
         ):
             # No other reply can share the write.
-            self._call_count = self.quiet_ticks = 0
+            self._call_count = self.quiet_time = 0
             if reply is not None and not self._transport.is_closing():
                 if len(reply) <= _MAX_PIECE:
                     self._transport.write(reply)
@@ -679,7 +657,7 @@ class ServerStream(Receiver):
             return
         if self._finished_calls or self._replies:
             self._write_replies()
-            self.quiet_ticks = 0
+            self.quiet_time = 0
             self._release_calls()
         if self._held_back:
             # A queued connection waits for its turn. But if the runner is full, it may start one

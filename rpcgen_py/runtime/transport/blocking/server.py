@@ -16,11 +16,11 @@ from rpcgen_py.runtime.program import GeneratedAsyncServer
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.blocking.server_stream import SharedState, ThreadedServerStream
 from rpcgen_py.runtime.transport.connection import SignalSafeEvent
+from rpcgen_py.runtime.transport.idleness import IdleEvictor
 from rpcgen_py.runtime.transport.limits import (
     BufferQuota,
     HandlerSemaphore,
     HandshakeQueue,
-    IdleEvictor,
     MemoryQuota,
     check_counts,
     check_transport,
@@ -412,8 +412,7 @@ class Server:
             idle_stream = self._evictor.take_longest_idle(self._streams)
             if idle_stream is None:
                 return False
-            log.info("%s is idle: closing", idle_stream.connection.peer)
-            idle_stream.hang_up()
+            idle_stream.drop_idle()
             return self._changed.wait_for(lambda: idle_stream not in self._streams, _CLOSE_TIMEOUT)
 
     def _forget(self, stream: ThreadedServerStream) -> None:
@@ -428,7 +427,7 @@ class Server:
             self._evictor.refresh_idle_times()
             streams = tuple(self._streams)
         for stream in streams:
-            stream.sweep(now)
+            stream.sweep(now, self._sweep_interval)
 
 
 def _start_thread(thread: threading.Thread, peer: Peer) -> bool:

@@ -11,7 +11,6 @@ import threading
 from collections import deque
 from concurrent.futures import Future
 from dataclasses import dataclass
-from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,11 +20,7 @@ from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.record_marking import RecordError
 from rpcgen_py.runtime.server_call import late_reply, run_call
 from rpcgen_py.runtime.server_core import Call, ServerConnection
-from rpcgen_py.runtime.transport.limits import (
-    INCOMPLETE_LOG_DELAY,
-    PARTIAL_CALL_FACTOR,
-    log_incomplete_call,
-)
+from rpcgen_py.runtime.transport.idleness import IdlePolicy
 from rpcgen_py.runtime.transport.sockets import (
     DONT_WAIT,
     READABLE,
@@ -113,13 +108,12 @@ class ThreadedServerStream:
         self._ended = False
         # Received calls, which only the connection's thread uses:
         self._parser = shared.limits.parser()
+        self._idle_policy = IdlePolicy(shared.limits, self._parser, peer)
         self._reserved = 0  # bytes of the buffer quota that an incomplete record occupies
         self._has_more = bool(received)  # True if received calls are waiting
         self._postponed: deque[bytes] = deque()
         self._has_turn = False
         self._executed: dict[Key, None] | None = None  # recent calls, to detect retransmissions
-        self._partial_size = 0  # bytes of an incomplete call at the last `sweep`
-        self._stalled_since = self._used_at
         # Data that any thread can send:
         self._send_lock = threading.Lock()
         self._changed = threading.Condition()  # guards the attributes below
@@ -157,33 +151,27 @@ class ThreadedServerStream:
         log.warning("%s has too many unread replies: closing", self.connection.peer)
         self.hang_up()
 
-    def sweep(self, now: float) -> None:
-        """Close the connection if it has been idle too long. Log a call that stays incomplete."""
-        if self._is_busy or self._deferred_count or self._unsent_size:
+    def drop_idle(self) -> None:
+        """Shut down the connection, because it is idle."""
+        log.info("%s is idle: closing", self.connection.peer)
+        self.hang_up()
+
+    def sweep(self, now: float, interval: float) -> None:
+        """Close the connection if it has been idle too long. Called every `interval` seconds."""
+        if self._is_in_use():
             return
-        size, missing = self._parser.buffered_size, self._parser.fragment_remaining
-        received, self._partial_size = size - self._partial_size, size
-        if received == size > 0:  # a call has begun, perhaps after a long pause
-            self._used_at = now
-        elif received > 0:  # a client that sends a large call fast enough is not idle
-            self._used_at = min(now, self._used_at + self._limits.max_transfer_time(received))
-        if now - self._used_at > self._limits.max_idle_time(is_stalled=size > 0):
-            log.info("%s is idle: closing", self.connection.peer)
-            self.hang_up()
-        elif received or not missing:
-            self._stalled_since = now
-        elif now - self._stalled_since > INCOMPLETE_LOG_DELAY:
-            self._stalled_since = inf
-            log_incomplete_call(self.connection.peer, missing)
+        if credit := self._idle_policy.check_progress(interval):
+            self._used_at = min(now, self._used_at + credit)
+        if self._idle_policy.has_timed_out(now - self._used_at):
+            self.drop_idle()
 
     def idle_time(self) -> float:
         """Return the seconds since the last call, or 0 while the connection is in use."""
-        if self._is_busy or self._deferred_count or self._unsent_size:
-            return 0
-        seconds = monotonic() - self._used_at
-        if self._parser.between_records:
-            return seconds
-        return seconds / PARTIAL_CALL_FACTOR  # a slow client may still be sending
+        idle_time = 0 if self._is_in_use() else monotonic() - self._used_at
+        return self._idle_policy.eviction_time(idle_time)
+
+    def _is_in_use(self) -> bool:
+        return bool(self._is_busy or self._deferred_count or self._unsent_size)
 
     def _run(self) -> None:
         try:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from rpcgen_py.runtime.transport import limits, listeners
+from rpcgen_py.runtime.transport import idleness, listeners
 from rpcgen_py.runtime.transport.aio.server_stream import ServerStream
 from rpcgen_py.runtime.transport.blocking.server_stream import ThreadedServerStream
 from rpcgen_py.runtime.transport.limits import HandshakeQueue
@@ -38,19 +38,18 @@ DROP_ALL = struct.pack("HBBI", 0x06, 0, 0, 0)
 @pytest.fixture
 def pass_hour(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     """Return a function that lets a server's next check of a connection come an hour later."""
-    sweep, tick, is_due = ThreadedServerStream.sweep, ServerStream.tick, []
+    sweep, sweep_async, is_due = ThreadedServerStream.sweep, ServerStream.sweep, []
 
-    def sweep_later(stream: ThreadedServerStream, now: float) -> None:
-        sweep(stream, now)
+    def sweep_later(stream: ThreadedServerStream, now: float, interval: float) -> None:
+        sweep(stream, now, interval)
         if is_due:
-            sweep(stream, now + HOUR)
+            sweep(stream, now + HOUR, HOUR)
             is_due.clear()
 
-    def tick_later(stream: ServerStream) -> None:
-        tick(stream)
+    def sweep_async_later(stream: ServerStream, interval: float) -> None:
+        sweep_async(stream, interval)
         if is_due:
-            for _ in range(int(HOUR / 0.02)):
-                tick(stream)
+            sweep_async(stream, HOUR)
             is_due.clear()
 
     def pass_hour() -> None:
@@ -58,7 +57,7 @@ def pass_hour(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
         wait_until(lambda: not is_due)
 
     monkeypatch.setattr(ThreadedServerStream, "sweep", sweep_later)
-    monkeypatch.setattr(ServerStream, "tick", tick_later)
+    monkeypatch.setattr(ServerStream, "sweep", sweep_async_later)
     return pass_hour
 
 
@@ -73,7 +72,7 @@ def test_idle_connection_stays_open(serving: Serving, pass_hour: Callable[[], No
 def test_call_may_arrive_in_parts_after_long_pause(
     serving: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "STALL_TIMEOUT", 1.0)
+    monkeypatch.setattr(idleness, "STALL_TIMEOUT", 1.0)
     with serving(**FREQUENT_CHECKS) as (_, _, address), raw_socket(address) as client:
         call = request(ECHO, xid=7)
         time.sleep(1.3)
@@ -84,7 +83,7 @@ def test_call_may_arrive_in_parts_after_long_pause(
 
 
 def test_half_a_call_is_not_kept(serving: Serving, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "STALL_TIMEOUT", 0.05)
+    monkeypatch.setattr(idleness, "STALL_TIMEOUT", 0.05)
     with serving(**FREQUENT_CHECKS) as (_, _, address), raw_socket(address) as client:
         client.sendall(request(ECHO)[:20])
         assert wait_until_closed(client)

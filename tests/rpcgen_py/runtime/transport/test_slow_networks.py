@@ -173,24 +173,24 @@ def test_connection_is_not_idle_while_call_arrives(
     """Send another part of the call before each of the server's checks for idle clients."""
     received_sizes: list[int] = []
     check_times = deque[float]()  # one timestamp for each idle check the server may run
-    feed, sweep, tick = RecordParser.feed, ThreadedServerStream.sweep, ServerStream.tick
+    feed, sweep, sweep_async = RecordParser.feed, ThreadedServerStream.sweep, ServerStream.sweep
 
     def feed_and_count(parser: RecordParser, data: bytes) -> None:
         feed(parser, data)
         received_sizes.append(len(data))
 
-    def sweep_once(stream: ThreadedServerStream, _now: float) -> None:
+    def sweep_once(stream: ThreadedServerStream, _now: float, interval: float) -> None:
         if check_times:
-            sweep(stream, check_times.popleft())
+            sweep(stream, check_times.popleft(), interval)
 
-    def tick_once(stream: ServerStream) -> None:
+    def sweep_async_once(stream: ServerStream, interval: float) -> None:
         if check_times:
             check_times.popleft()
-            tick(stream)
+            sweep_async(stream, interval)
 
     monkeypatch.setattr(RecordParser, "feed", feed_and_count)
     monkeypatch.setattr(ThreadedServerStream, "sweep", sweep_once)
-    monkeypatch.setattr(ServerStream, "tick", tick_once)
+    monkeypatch.setattr(ServerStream, "sweep", sweep_async_once)
     call = memoryview(request(ECHO, bytes(900 * KIB), xid=7))
     with serving(idle_timeout=0.1) as (_, _, address), raw_socket(address) as client:
         now = monotonic()
