@@ -13,6 +13,8 @@ import pytest
 
 import kvstore
 from kvstore import errors
+from kvstore.client import read_modify_write
+from kvstore.client.flow import Sleep
 from kvstore.client.read_modify_write import KeyLock
 from tests.kvstore import cluster as processes
 from tests.kvstore.client.fake_cluster import Cluster
@@ -110,6 +112,30 @@ def test_conflict_calls_function_again(cluster: Cluster, connect: Connect) -> No
         with pytest.raises(errors.DeadlineExceededError, match="nothing was changed"):
             store.update("k", lambda _: threading.Event().wait(0.3) or "never", timeout=0.3)
         assert store.get("k").value == b"2!"
+
+
+def test_pause_after_conflict_leaves_time_for_next_attempt(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The pause is a multiple of the attempt's duration, which is long on a busy machine."""
+    pauses = []
+
+    def skip_pause(seconds: float) -> Sleep:
+        pauses.append(seconds)
+        return Sleep(0)
+
+    monkeypatch.setattr(read_modify_write, "unseeded_random", lambda: 1e9)
+    monkeypatch.setattr(read_modify_write, "Sleep", skip_pause)
+    with kvstore.connect(cluster.servers, timeout=60.0) as store:
+
+        def conflict_once(old: bytes | None) -> str:
+            if old is None:
+                store.put("k", "other")
+            return "mine"
+
+        assert store.update("k", conflict_once) == "mine"
+    assert len(pauses) == 1
+    assert pauses[0] <= 15
 
 
 @pytest.mark.slow
