@@ -573,7 +573,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
     async def NFSPROC3_FSSTAT(self, arg: nfs3.nfs_fh3, context: Context) -> Any:
         file = await self.volume.find(context, arg.data)
         engine = self._store.engine
-        status, disk = engine.status(), engine.disk_stats()
+        status, disk = engine.status(), engine.storage.disk_stats()
         free = max(0, disk.free_bytes - disk.reserve_bytes)
         return nfs3.FSSTAT3res_NFS3_OK(
             nfs3.FSSTAT3resok(

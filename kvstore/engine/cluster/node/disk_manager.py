@@ -66,11 +66,12 @@ class DiskManager:
         self._writer = writer
         self._replica = replica
         self._raft_log = recovered.raft_log
+        wal = recovered.wal  # holding `recovered` would keep the first state machine in memory
         self._space = ResourceMonitor(
             config.node_id,
             config.segment_size,
             free_bytes=lambda: vfs.free_bytes(config.data_dir),
-            ready_bytes=lambda: recovered.wal.ready_bytes,
+            ready_bytes=lambda: wal.ready_bytes,
             available_memory=available_memory,
             free_files=lambda: vfs.free_files(config.data_dir),
         )

@@ -1,67 +1,70 @@
-"""A node that stores its data on its own disk rather than in an etcd cluster.
-
-The file is long because `Node` exposes every operation that clients, operators and peers call.
-"""
+"""A node that stores its data on its own disk rather than in an etcd cluster."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import secrets
+import time
+from contextlib import AsyncExitStack
 from functools import partial
-from time import sleep
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple, Self
 
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
-from kvstore.engine.cluster.node.large_replies import LARGE_REPLY, LargeReplies
+from kvstore.engine.cluster.node.deadlines import BootClock
+from kvstore.engine.cluster.node.deleted_files import DeletedFileDetector
+from kvstore.engine.cluster.node.reader import Reader
 from kvstore.engine.cluster.node.recovery import recover
-from kvstore.engine.cluster.node.running_node import RunningNode
 from kvstore.engine.cluster.node.scanning_changes import ScanningChanges
-from kvstore.engine.cluster.replica.options import THIS_RELEASE
-from kvstore.engine.errors import (
-    NodeError,
-    deadline_error,
-    disconnect_error,
-    stopping_error,
-)
-from kvstore.engine.interface import future_callback, random_id
-from kvstore.engine.results import DiskStats
-from kvstore.hotcache.segment_lifecycle import make_segment
-from kvstore.mvcc.command_results import RequestError
-from kvstore.mvcc.keyspace import namespace_of
+from kvstore.engine.cluster.node.status import status_of
+from kvstore.engine.cluster.node.storage import NoCache, NodeStorage, open_segment
+from kvstore.engine.cluster.replica.compaction import Retention
+from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError, ReplicaInterfaces
+from kvstore.engine.cluster.replica.maintenance import Maintenance, MaintenanceOptions
+from kvstore.engine.cluster.replica.options import THIS_RELEASE, ReplicaOptions
+from kvstore.engine.cluster.replica.replica import Replica
+from kvstore.engine.errors import NodeError, deadline_error
+from kvstore.engine.interface import future_callback
 from kvstore.mvcc.log_commands import check_change, check_put, may_scan_keys
-from kvstore.mvcc.members import snapshot_members
-from kvstore.mvcc.ranges import future_revision
-from kvstore.raft.election import ELECTION_TICKS
 from kvstore.raft.state import Role
-from kvstore.storage.directory import DirectoryLock, read_shared_memory_id, write_shared_memory_id
-from kvstore.storage.vfs import OsVfs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from kvstore.config import NodeConfig
     from kvstore.engine.cluster.node.recovery import InitialCluster, Recovered
-    from kvstore.engine.cluster.node.running_node import LocalStatus
-    from kvstore.engine.cluster.node.snapshotter import Snapshotter
-    from kvstore.engine.cluster.replica.interfaces import (
-        ChunkPort,
-        HashedRange,
-        NetworkPort,
-        OtherMembers,
-    )
+    from kvstore.engine.cluster.node.status import LocalStatus
+    from kvstore.engine.cluster.replica.interfaces import ChunkPort, NetworkPort, OtherMembers
     from kvstore.engine.cluster.replica.options import SoftwareRelease
-    from kvstore.engine.cluster.replica.replica import Replica
-    from kvstore.engine.interface import Caller, ReadCall, ReadItem
-    from kvstore.engine.results import Commit, MemberView, ReadIndexResult
-    from kvstore.hotcache.key_publisher import CacheStats
-    from kvstore.mvcc.state_machine import StateMachine
+    from kvstore.engine.interface import Caller
+    from kvstore.engine.results import Commit
+    from kvstore.hotcache.segment_lifecycle import SegmentKeeper
+    from kvstore.mvcc.command_results import RequestError
+    from kvstore.storage.directory import DirectoryLock
     from kvstore.storage.vfs import Vfs
+
+log = logging.getLogger(__name__)
+
+STOP_TIMEOUT: Final = 5.0
+"""Seconds to wait for pending changes at shutdown."""
+
+SAVE_TIMEOUT: Final = 12.0
+"""Seconds to wait at shutdown until deleted files are written again."""
 
 _PUT: Final = commands.command_change_COMMAND_PUT
 
 
-class Node:
-    """A node on its data directory. It serves from `start` to `stop`, in one event loop.
+class PeerPorts(NamedTuple):
+    """The connections of a node to the other members."""
+
+    network: NetworkPort
+    chunks: ChunkPort
+    others: OtherMembers
+
+
+class Node(Reader):
+    """A replica with the parts that drive it. It runs from `start` to `stop`, in one event loop.
 
     Deadlines are on the loop's clock. Implements `Engine` for the service, and `NodeInterface` for
     the connections to the other members.
@@ -69,118 +72,176 @@ class Node:
 
     release: ClassVar[SoftwareRelease] = THIS_RELEASE
     """The state machine and the format of log entries. Tests define other releases."""
+    _resources: AsyncExitStack
+    """The log and the shared memory, which `stop` closes."""
+
+    # ------------------------------------------------------------------ start and stop
+
+    @classmethod
+    async def start(
+        cls,
+        config: NodeConfig,
+        vfs: Vfs,
+        lock: DirectoryLock,
+        directory_id: bytes,
+        initial_cluster: InitialCluster | None,
+        connect: Callable[[Node], PeerPorts],
+    ) -> Self:
+        """Read the log, and return the running node. Await its `ready` before you serve it.
+
+        Hold `lock` until the node has stopped. The node uses `directory_id` to detect its removal
+        from the cluster. `initial_cluster` is used only if the log is empty. `connect` gets the
+        unfinished node, which the ports must not call before this has returned.
+
+        Raises `StorageError`, `NodeUnavailableError`, `OSError`.
+        """
+        async with AsyncExitStack() as resources:
+            # In a thread, so that the event loop can serve health checks.
+            recovered = await asyncio.to_thread(recover, config, vfs, initial_cluster, cls.release)
+            resources.callback(recovered.wal.close)
+            segment = await asyncio.to_thread(open_segment, config, vfs, recovered.cluster_id)
+            if segment is not None:
+                resources.push_async_callback(segment.stop)
+                segment.start()
+            node = cls(config, vfs, lock, directory_id, recovered, segment, connect)
+            node._resources = resources.pop_all()
+        return node
 
     def __init__(
         self,
         config: NodeConfig,
-        vfs: Vfs | None = None,
-        initial_cluster: InitialCluster | None = None,
-        lock: DirectoryLock | None = None,
-        directory_id: bytes = b"",
+        vfs: Vfs,
+        lock: DirectoryLock,
+        directory_id: bytes,
+        recovered: Recovered,
+        segment: SegmentKeeper | None,
+        connect: Callable[[Node], PeerPorts],
     ) -> None:
-        """Lock the directory, and read the log. This blocks.
-
-        If the caller has already locked the directory, the node takes ownership of `lock`. The node
-        uses `directory_id` to detect its removal from the cluster. `initial_cluster` is used only
-        if the log is empty. By default, the node forms a single-node cluster.
-
-        Raises `StorageError`, `NodeUnavailableError`, `OSError`.
-        """
+        """Resume from the recovered data. `segment` is None if the node shares no memory."""
+        loop = asyncio.get_running_loop()
         self.config = config
-        (vfs or OsVfs()).make_directory(config.data_dir)
-        self._lock = lock or DirectoryLock(config.data_dir)
-        self._vfs = vfs = vfs or OsVfs(self._lock.check)
-        try:
-            recovered = recover(config, vfs, initial_cluster, self.release)
-            _wait_for_old_lease(config, vfs)
-            self._segment = make_segment(config, recovered.cluster_id)
-        except BaseException:
-            self._lock.close()
-            raise
-        self._recovered: Recovered | None = recovered
-        self._running: RunningNode | None = None
-        self._wal = recovered.wal
-        self.is_new = recovered.is_new
-        self._policy_position = recovered.policy_position
-        """`knows_policy` is False until the entry at this position (term, index) is applied."""
         self.cluster_id = recovered.cluster_id
         self.node_id = config.node_id
-        self._directory_id = directory_id
-        self._scanning_changes = ScanningChanges(config.max_scanning_changes)
-        self.large_replies = LargeReplies()
+        self.is_new = recovered.is_new
+        self.ready: asyncio.Future[None] = loop.create_future()
+        """Done when the committed entries are applied, and a node that is the only voter leads.
 
-    # ------------------------------------------------------------------ start and stop
-
-    async def start(
-        self,
-        network: NetworkPort | None = None,
-        chunks: ChunkPort | None = None,
-        others: OtherMembers | None = None,
-    ) -> None:
-        """Start serving, and return once the committed entries are applied.
-
-        `network`, `chunks` and `others` connect the node to the other members. Omit them for a
-        single node, which is the leader when this returns. Raises `NodeUnavailableError`. Call
-        `stop` even then.
+        Its exception is `NodeUnavailableError` if the node has failed first. Call `stop` even then.
         """
-        if self._recovered is None:
-            raise stopping_error()
-        self._running = running = RunningNode(
-            self.config,
-            self._vfs,
-            self._lock,
-            self._recovered,
-            self.release,
-            self._directory_id,
-            None if self._segment is None else self._segment.publisher,
-            network,
-            chunks,
-            others,
+        self._failure: asyncio.Future[str] = loop.create_future()
+        self._policy_position = recovered.policy_position
+        """`knows_policy` is False until the entry at this position (term, index) is applied."""
+        self._scanning_changes = ScanningChanges(config.max_scanning_changes)
+        self._started_at = loop.time()
+        self._clock = BootClock()
+        network, chunks, self._others = connect(self)
+        self.storage = NodeStorage(config, vfs, recovered, segment, chunks, lambda: self.replica)
+        worker, writer, disk = self.storage.worker, self.storage.writer, self.storage.disk_manager
+        max_entry_bytes = recovered.wal.max_entry_data
+        replica = Replica(
+            ReplicaOptions(
+                node=config.node_id,
+                directory_id=directory_id,
+                tick_ns=int(config.tick * 1e9),
+                max_batch_bytes=min(max_entry_bytes, config.max_batch_bytes),
+                max_entry_bytes=min(max_entry_bytes, raft.ENTRY_DATA_MAX),
+                apply_slice_ns=int(config.apply_slice * 1e9),
+            ),
+            ReplicaInterfaces(
+                clock=self._clock,
+                unix_ns=time.time_ns,
+                scheduler=worker,
+                log=writer,
+                network=network,
+                snapshots=disk.snapshots,
+                space=disk,
+                cache=NoCache() if segment is None else segment.publisher,
+                random_below=secrets.randbelow,
+            ),
+            recovered.state_machine,
+            recovered.raft_log,
+            recovered.wal.hard_state,
+            fresh=recovered.is_new,
+            led_term=recovered.led_term,
+            on_ready=lambda: self.ready.set_result(None),
+            on_failure=self._fail,
+            release=self.release,
         )
-        # Otherwise the first state machine would stay in memory after a snapshot has replaced it.
-        self._recovered = None
-        if self._segment is not None:
-            self._segment.start()
-        await running.start()
+        super().__init__(loop, replica, segment, config.scan_step)
+        # The replica itself implements these methods of `Engine`.
+        self.members = replica.cluster_view.members
+        self.start_watch = replica.start_watch
+        self.watch_policy = replica.watch_policy
+        self.maintenance = Maintenance(
+            MaintenanceOptions(
+                node=config.node_id,
+                retention=Retention(config.kept_revisions, config.kept_bytes, config.kept_seconds),
+                hash_check_ns=int(config.audit_interval * 1e9),
+            ),
+            self._clock,
+            replica,
+            self._others,
+            disk.no_space,
+            writer.slowness,
+            disk.is_damaged,
+        )
+        self._deleted_file_detector = DeletedFileDetector(
+            config, vfs, lock, recovered, worker, writer, disk.snapshots, replica
+        )
+        writer.start()
+        self._ticker = loop.call_later(config.tick, self._tick)
+        replica.start()
+
+    def _tick(self) -> None:
+        if self._failure.done():
+            return
+        # Count from now, not from the time when this tick was due, so that missed ticks are
+        # skipped.
+        self._ticker = self._loop.call_later(self.config.tick, self._tick)
+        self.replica.tick()
+        self.storage.disk_manager.tick(self._clock.now())
+        self._deleted_file_detector.tick(self._clock.now())
+        self.maintenance.tick()
+
+    def _fail(self, reason: str) -> None:
+        self._failure.set_result(reason)
+        if not self.ready.done():
+            self.ready.set_exception(NodeUnavailableError(reason))
 
     async def failed(self) -> str:
         """Wait until the node has failed, and return the reason. The process should then exit."""
-        return await asyncio.shield(self._require_running().failure)
-
-    @property
-    def removed(self) -> bool:
-        """True if the node has stopped because it was removed from its cluster."""
-        return self._replica.local_membership.removed
-
-    def send_postponed(self) -> None:
-        """Flush postponed messages to the other members. Call this before disconnecting."""
-        if self._running is not None:
-            replica = self._running.replica
-            replica.run(replica.raft.send_postponed)
+        return await asyncio.shield(self._failure)
 
     async def stop(self) -> None:
-        """Finish the pending changes, accept no new ones, and release the data directory."""
-        if self._running is not None:
-            await self._running.stop()
-        if self._segment is not None:
-            # Do this before the directory is unlocked. After that, another process may change the
-            # keys.
-            await self._segment.stop()
-        self._wal.close()
-        self._lock.close()
+        """Finish the pending changes, accept no new ones, and close the log and shared memory."""
+        replica, loop = self.replica, self._loop
+        replica.stop()
+        deadline = loop.time() + STOP_TIMEOUT
+        while not replica.is_idle and loop.time() < deadline:  # noqa: ASYNC110 (there is no event)
+            await asyncio.sleep(0.001)
+        replica.abort_changes()
+        await self._replace_deleted_files()
+        self._ticker.cancel()
+        self.maintenance.stop()
+        self._deadlines.stop()
+        await self.storage.stop_threads()
+        replica.close()
+        await self._resources.aclose()
 
-    def _require_running(self) -> RunningNode:
-        """Return the parts of the running node. Raises `NodeError` before `start`.
-
-        Hot paths use `self._running or self._require_running()` to save the call.
-        """
-        if self._running is None:
-            raise stopping_error()
-        return self._running
-
-    @property
-    def _replica(self) -> Replica:
-        return self._require_running().replica
+    async def _replace_deleted_files(self) -> None:
+        """Check the files once more, because only this process may still have their data."""
+        detector, deadline = self._deleted_file_detector, self._loop.time() + SAVE_TIMEOUT
+        if self._failure.done():
+            return
+        detector.finish(self._clock.now())
+        while not (detector.is_finished or self._failure.done()) and self._loop.time() < deadline:  # noqa: ASYNC110 (no event covers both)
+            await asyncio.sleep(0.001)
+        if self._failure.done() or not detector.is_finished:
+            log.error(
+                "%s: files may be missing, and the node may not start again: %s",
+                self.config.data_dir,
+                self._failure.result() if self._failure.done() else "the disk is too slow or full",
+            )
 
     # ------------------------------------------------------------------ changes
 
@@ -188,7 +249,7 @@ class Node:
         self, command: commands.command, deadline: float, wait: int = kv.KV_WAIT_QUORUM
     ) -> Commit:
         """Make a change durable, apply it, and return its result. Raises `RequestError`."""
-        future: asyncio.Future[Commit] = self._require_running().loop.create_future()
+        future: asyncio.Future[Commit] = self._loop.create_future()
         self.start_change(command, deadline, wait, future_callback(future))
         return await future
 
@@ -219,32 +280,51 @@ class Node:
                 self._scanning_changes.add(propose, callback, peer, deadline)
                 return
             callback = partial(self.large_replies.add_change, peer, callback)
-        running = self._running or self._require_running()
-        running.replica.proposals.propose(command, running.boot_time(deadline), callback, wait)
-        if running.sweep_timer is None:
-            running.schedule_sweep()
+        deadlines = self._deadlines
+        self.replica.proposals.propose(command, deadlines.boot_time(deadline), callback, wait)
+        if deadlines.sweep_timer is None:
+            deadlines.schedule_sweep()
+
+    async def propose_conf_change(self, change: raft.conf_change_v2, deadline: float) -> None:
+        """Change the membership, and return once the change is applied locally.
+
+        Raises `RequestError`: KV_NOT_LEADER, KV_NO_QUORUM, KV_BUSY if another change is pending.
+        """
+        future: asyncio.Future[None] = self._loop.create_future()
+        boot_deadline = self._deadlines.boot_time(deadline)
+        self.replica.proposals.propose_conf_change(change, boot_deadline, future_callback(future))
+        self._deadlines.schedule_sweep()
+        await future
+
+    async def transfer_leadership(self, to: int, deadline: float) -> None:
+        """Transfer leadership to a voter, and return once it is the leader.
+
+        Raises `RequestError`: KV_NOT_LEADER, KV_INVALID, KV_DEADLINE.
+        """
+        replica = self.replica
+        if not replica.is_leader:
+            raise NodeError(kv.KV_NOT_LEADER, "only the leader can transfer its leadership")
+        if to not in replica.state_machine.conf_state.voters:
+            raise NodeError(kv.KV_INVALID, f"node {to} has no vote")
+        while replica.leader != to:
+            if self._loop.time() >= deadline:
+                raise deadline_error(activity=f"node {to} was taking over the leadership")
+            if replica.is_leader:  # retry, since members that have just started do not vote yet
+                replica.transfer_leadership(to)
+            await asyncio.sleep(self.config.tick / 4)
 
     # ------------------------------------------------------------------ the state
-
-    @property
-    def state_machine(self) -> StateMachine:
-        """The state machine. A received snapshot replaces it with a new object."""
-        if self._running is not None:
-            return self._running.replica.state_machine
-        if self._recovered is None:
-            raise stopping_error()
-        return self._recovered.state_machine
 
     @property
     def alarms(self) -> tuple[kv.kv_alarm, ...]:
         """The alarms in the log, plus any that cannot be committed because there is no leader."""
         alarms = self.state_machine.alarms
-        if self._running is None or self.has_leader:
+        if self.replica.leader:
             return alarms
         raised = {alarm.node_id for alarm in alarms if alarm.kind == kv.KV_ALARM_STRANGER}
         return alarms + tuple(
             kv.kv_alarm(kv.KV_ALARM_STRANGER, node, message)
-            for node, message in self._running.others.cluster_id_mismatches().items()
+            for node, message in self._others.cluster_id_mismatches().items()
             if node not in raised
         )
 
@@ -255,10 +335,6 @@ class Node:
         time.
         """
         return self.state_machine.time_of(revision)
-
-    def watch_policy(self, on_policy: Callable[[kv.kv_item], object]) -> None:
-        """Call `on_policy` with the access policy, if there is one, and after each change."""
-        self._replica.watch_policy(on_policy)
 
     @property
     def knows_policy(self) -> bool:
@@ -272,289 +348,33 @@ class Node:
         applied = state_machine.applied_term, state_machine.applied_index
         return self.node_id in state_machine.members and applied >= self._policy_position
 
-    async def wait_until_current(self, call: ReadCall, revision: int = 0) -> None:
-        """Wait until the state is as fresh as `call` requires and includes `revision`.
-
-        Raises `RequestError`, with KV_FUTURE_REVISION if no client can have seen the revision.
-        """
-        header = call.header
-        required_revision = max(header.min_revision, revision)
-        await self._wait_for_permission(call, header.consistency, header.max_age_ms)
-        if (
-            header.consistency == kv.KV_SERIALIZABLE
-            and self.state_machine.revision < required_revision
-        ):
-            # This node may just be lagging, so catch up before rejecting the revision.
-            await self._wait_for_permission(call, kv.KV_LINEARIZABLE, max_age_ms=0)
-        newest = self.state_machine.revision
-        if newest < required_revision:
-            raise future_revision(required_revision, newest)
-
-    async def _wait_for_permission(self, call: ReadCall, consistency: int, max_age_ms: int) -> None:
-        running = self._require_running()
-        permit = running.replica.read_coordinator.permit_now(consistency, max_age_ms)
-        if permit is None:
-            future: asyncio.Future[ReadIndexResult] = running.loop.create_future()
-            callback = future_callback(future)
-            deadline = running.boot_time(call.wait_deadline)
-            waiter = running.replica.read_coordinator.permit_later(
-                consistency, max_age_ms, deadline, callback, call
-            )
-            call.on_cancel(lambda: callback(disconnect_error()))
-            running.schedule_sweep()
-            try:
-                permit = await future
-            finally:
-                waiter.cancel()
-        call.age_ms = permit.age_ms
-
-    # ------------------------------------------------------------------ keys
-
-    def start_get(
-        self,
-        call: ReadCall,
-        key: bytes,
-        revision: int,
-        callback: Callable[[kv.kv_item | RequestError | None], None],
-    ) -> None:
-        """Read a key. `callback` gets the item or the error. Implements `Engine.start_get`."""
-        header = call.header
-        on_permission = partial(self._complete_get, call, key, revision, callback)
-        self._start_read(
-            header.consistency, header.max_age_ms, call.wait_deadline, on_permission, call
-        )
-
-    def _start_read(
-        self,
-        consistency: int,
-        max_age_ms: int,
-        deadline: float,
-        callback: Callable[[ReadIndexResult | NodeError], None],
-        call: ReadCall | None = None,
-    ) -> None:
-        """Request permission to read. `callback` gets the permission or the error, now or later."""
-        running = self._running or self._require_running()
-        read_coordinator = running.replica.read_coordinator
-        permit = read_coordinator.permit_now(consistency, max_age_ms)
-        if permit is not None:
-            callback(permit)
-            return
-        read_coordinator.permit_later(
-            consistency, max_age_ms, running.boot_time(deadline), callback, call
-        )
-        if running.sweep_timer is None:
-            running.schedule_sweep()
-
-    def _complete_get(
-        self,
-        call: ReadCall,
-        key: bytes,
-        revision: int,
-        callback: Callable[[kv.kv_item | RequestError | None], None],
-        permit: ReadIndexResult | NodeError,
-        *,
-        has_turn: bool = False,
-    ) -> None:
-        if isinstance(permit, NodeError):
-            callback(permit)
-            return
-        call.age_ms = permit.age_ms
-        try:
-            item = self.get(call.header.name_space, key, revision)
-        except RequestError as error:
-            callback(error)
-            return
-        if item is None or len(item.value) <= LARGE_REPLY or has_turn:
-            callback(item)
-        else:  # read it again then, because the header of the reply has the newest revision
-            complete = partial(self._complete_get, call, key, revision, callback, permit)
-            self.large_replies.add(call.peer, len(item.value), partial(complete, has_turn=True))
-
-    @property
-    def shared_reads(self) -> Node:
-        """This node itself, which implements `ReadIndexBatch`."""
-        return self
-
-    @property
-    def next_round(self) -> int:
-        """The number of the next heartbeat round that confirms leadership.
-
-        Implements `ReadIndexBatch.next_round`.
-        """
-        return (self._running or self._require_running()).replica.read_coordinator.reads.rounds
-
-    def share_read(
-        self,
-        readers: Sequence[object],
-        deadline: float,
-        callback: Callable[[ReadItem | NodeError], None],
-    ) -> None:
-        """Request permission to read in the next round. Implements `ReadIndexBatch.share_read`."""
-        self._start_read(
-            kv.KV_LINEARIZABLE, 0, deadline, partial(self._complete_shared_read, readers, callback)
-        )
-
-    def _complete_shared_read(
-        self,
-        readers: Sequence[object],
-        callback: Callable[[ReadItem | NodeError], None],
-        permit: ReadIndexResult | NodeError,
-    ) -> None:
-        if isinstance(permit, NodeError):
-            callback(permit)
-            return
-        replica = self._replica
-        # After a lone call, the replica handles the next one at once instead of batching.
-        replica.was_single_call = len(readers) == 1
-        # `self.get` also records the read for the cache. Skip that while nobody uses the cache.
-        is_cached = self._segment is not None and self._segment.publisher.has_recent_reads
-        callback(self.get if is_cached else replica.state_machine.get)
-
-    async def get_later(self, call: ReadCall, key: bytes, revision: int) -> kv.kv_item | None:
-        """Read a key at a revision that this node may not have yet."""
-        await self.wait_until_current(call, revision)
-        item = self.get(call.header.name_space, key, revision)
-        if item is None or len(item.value) <= LARGE_REPLY:
-            return item
-        await self.large_replies.wait(call.peer, len(item.value))
-        return self.get(call.header.name_space, key, revision)
-
-    async def get_all(self, call: ReadCall, *keys: bytes) -> list[kv.kv_item | None]:
-        """Read several keys together, in about the time that one takes.
-
-        `keyspace.namespace_of` determines their namespaces. Unlike `get`, this does not count as a
-        read for the cache.
-        """
-        header = call.header
-        await self._wait_for_permission(call, header.consistency, header.max_age_ms)
-        get, namespace = self.state_machine.get, header.name_space
-        return [get(namespace_of(namespace, key), key, 0) for key in keys]
-
-    def get(self, namespace: bytes, key: bytes, revision: int) -> kv.kv_item | None:
-        """Return the item of `key` at `revision` (0: the newest), or None if there was none.
-
-        This counts as a read for the cache of frequently read keys. Raises `RequestError`:
-        KV_FUTURE_REVISION, KV_COMPACTED.
-        """
-        replica = (self._running or self._require_running()).replica
-        item = replica.state_machine.get(namespace, key, revision)
-        if self._segment is not None and not revision:
-            replica.read_coordinator.record_read(namespace, key, item)
-        return item
-
-    async def range(self, call: ReadCall, op: kv.kv_range_op) -> kv.kv_range_ok:
-        """Read one page of a range, yielding to other calls along the way.
-
-        Raises `RequestError`: KV_INVALID, KV_FUTURE_REVISION, KV_COMPACTED, KV_TOO_LARGE,
-        KV_DEADLINE, KV_UNAVAILABLE.
-        """
-        await self.wait_until_current(call, max(op.revision, op.page.revision))
-        scheduler = self._require_running().range_scheduler
-        if op.want == kv.KV_WANT_NAMESPACES:
-            store = self.state_machine.store
-            return await scheduler.run(partial(store.namespaces, op), len(store.spaces), call)
-        read = self.state_machine.range(call.header.name_space, op)
-        return await scheduler.read(read, call)
-
-    def start_watch(
-        self,
-        watch: kv.kv_watch_args,
-        position: kv.kv_watch_position,
-        callback: Callable[[kv.kv_watch_ok | RequestError], None],
-    ) -> Callable[[], None]:
-        """Start a long poll, and return the function that ends it. See `Engine.start_watch`."""
-        running = self._running or self._require_running()
-        return running.replica.start_watch(watch, position, callback)
-
-    # ------------------------------------------------------------------ leases and sessions
-
-    async def lease_ttl(
-        self, call: ReadCall, arg: kv.kv_lease_ttl_args, rights: commands.command_rights | None
-    ) -> kv.kv_lease_ttl_ok:
-        """Return the remaining time of a lease. Implements `Engine.lease_ttl`."""
-        await self.wait_until_current(call)
-        namespace = call.header.name_space
-
-        def read() -> kv.kv_lease_ttl_ok:
-            state_machine = self.state_machine
-            if rights is not None:
-                state_machine.store.leases.authorise([arg.lease], rights)
-            return state_machine.lease_ttl(arg.lease, namespace, keys=arg.keys, after=arg.after)
-
-        if not arg.keys:
-            return read()
-        key_count = self.state_machine.store.leases.count(arg.lease)
-        return await self._require_running().range_scheduler.run(read, key_count, call)
-
-    async def lease_list(
-        self, call: ReadCall, after: int, rights: commands.command_rights | None
-    ) -> kv.kv_lease_list_ok:
-        """Return leases whose ids are higher than `after`. Implements `Engine.lease_list`."""
-        await self.wait_until_current(call)
-        scheduler = self._require_running().range_scheduler
-        while True:
-            read = partial(self._read_leases, after, rights)
-            page, after = await scheduler.run(read, kv.KV_LEASES_MAX, call)
-            if page.leases or not page.more:  # the caller continues after the last one that it gets
-                return page
-
-    def _read_leases(
-        self, after: int, rights: commands.command_rights | None
-    ) -> tuple[kv.kv_lease_list_ok, int]:
-        """Return what `rights` allow of a page of leases, and the last id of the whole page."""
-        page = self.state_machine.lease_list(after)
-        if rights is None or not page.leases:
-            return page, after
-        is_allowed = self.state_machine.store.leases.is_allowed
-        leases = tuple(info for info in page.leases if is_allowed(info.lease, rights))
-        return kv.kv_lease_list_ok(leases, page.more), page.leases[-1].lease
-
-    async def open_session(self, call: ReadCall) -> kv.kv_session_open_ok:
-        """Return a new session. It does not enter the log until its first change."""
-        # Clients call this before their first change. An abandoned cluster must not get that
-        # change, even if one of its nodes still believes that it is the leader.
-        await self._wait_for_permission(call, kv.KV_LINEARIZABLE, max_age_ms=0)
-        return kv.kv_session_open_ok(random_id(), self.state_machine.applied_index)
-
     @property
     def properties(self) -> dict[str, str]:
         """The term of the last log entry, to choose between surviving nodes after a disaster."""
-        if self._running is None:
-            return {}
-        return {"last_term": str(self._replica.raft.state.log.last_term())}
+        return {"last_term": str(self.replica.raft.state.log.last_term())}
 
-    # ------------------------------------------------------------------ shared memory
+    def persisted_position(self) -> tuple[int, int]:
+        """Return the term and the newest committed entry that are on this node's disk."""
+        raft_log = self.replica.raft.state.log
+        return self.storage.wal.hard_state.term, min(raft_log.committed, raft_log.stable)
 
-    @property
-    def storage(self) -> Node:
-        """This node itself, which implements `LocalStorage`."""
-        return self
+    def status(self) -> LocalStatus:
+        """Return the node's status."""
+        return status_of(
+            self.replica, self.storage.log_bytes(), self._loop.time() - self._started_at
+        )
 
-    @property
-    def cache_segment(self) -> str:
-        """The name of the shared memory segment that caches hot keys, or "" if there is none."""
-        return "" if self._segment is None else self._segment.name
-
-    def restrict_shared_keys(self, may_share: Callable[[bytes, bytes], bool]) -> None:
-        """Evict all shared keys, and from now on share only those that `may_share` allows."""
-        if self._segment is not None:
-            self._segment.restrict_shared_keys(may_share)
-
-    def cache_stats(self) -> CacheStats | None:
-        """Return the statistics of the shared memory, or None if there is none."""
-        return None if self._segment is None else self._segment.publisher.stats()
-
-    # ------------------------------------------------------------------ members
+    # ------------------------------------------------------------------ the leader
 
     @property
     def term(self) -> int:
         """The newest term that this node knows of."""
-        return (self._running or self._require_running()).replica.raft.state.term
+        return self.replica.raft.state.term
 
     @property
     def leader(self) -> raft.member_info | None:
         """The current leader, as far as this node knows."""
-        replica = self._replica
+        replica = self.replica
         lead = replica.leader
         if not lead:
             return None
@@ -566,163 +386,18 @@ class Node:
     @property
     def is_leaderless(self) -> bool:
         """True if there has been no leader for so long that clients should not wait for one."""
-        running = self._require_running()
-        return running.replica.cluster_view.is_leaderless(running.clock.now())
+        return self.replica.cluster_view.is_leaderless(self._clock.now())
 
     @property
     def stall_reason(self) -> str:
         """The disk problem that has kept this node behind the others for some seconds, or ""."""
-        return self._replica.cluster_view.stall_reason
-
-    @property
-    def has_leader(self) -> bool:
-        """True if this node knows the leader."""
-        return bool(self._replica.leader)
-
-    async def has_quorum(self, seconds: float) -> bool:
-        """Return True if a leader confirms within `seconds` that a majority follows it.
-
-        Unlike `has_leader`, this is also correct if the process was suspended for a while.
-        """
-        loop = asyncio.get_running_loop()
-        permit: asyncio.Future[ReadIndexResult] = loop.create_future()
-        try:
-            self._start_read(
-                kv.KV_LINEARIZABLE,
-                max_age_ms=0,
-                deadline=loop.time() + seconds,
-                callback=future_callback(permit),
-            )
-            await permit
-        except RequestError:
-            return False
-        return True
+        return self.replica.cluster_view.stall_reason
 
     @property
     def is_leader(self) -> bool:
         """True if this node is the leader."""
-        return (self._running or self._require_running()).replica.raft.state.role is Role.LEADER
-
-    def members(self) -> tuple[MemberView, ...]:
-        """Return the members in order of their ids."""
-        return self._replica.cluster_view.members()
-
-    async def propose_conf_change(self, change: raft.conf_change_v2, deadline: float) -> None:
-        """Change the membership, and return once the change is applied locally.
-
-        Raises `RequestError`: KV_NOT_LEADER, KV_NO_QUORUM, KV_BUSY if another change is pending.
-        """
-        running = self._require_running()
-        future: asyncio.Future[None] = running.loop.create_future()
-        boot_deadline = running.boot_time(deadline)
-        running.replica.proposals.propose_conf_change(
-            change, boot_deadline, future_callback(future)
-        )
-        running.schedule_sweep()
-        await future
-
-    async def transfer_leadership(self, to: int, deadline: float) -> None:
-        """Transfer leadership to a voter, and return once it is the leader.
-
-        Raises `RequestError`: KV_NOT_LEADER, KV_INVALID, KV_DEADLINE.
-        """
-        running = self._require_running()
-        replica = running.replica
-        if not replica.is_leader:
-            raise NodeError(kv.KV_NOT_LEADER, "only the leader can transfer its leadership")
-        if to not in replica.state_machine.conf_state.voters:
-            raise NodeError(kv.KV_INVALID, f"node {to} has no vote")
-        while replica.leader != to:
-            if running.loop.time() >= deadline:
-                raise deadline_error(activity=f"node {to} was taking over the leadership")
-            if replica.is_leader:  # retry, since members that have just started do not vote yet
-                replica.transfer_leadership(to)
-            await asyncio.sleep(self.config.tick / 4)
-
-    def step(self, message: raft.message) -> None:
-        """Process a message from another member.
-
-        A MESSAGE_SNAPSHOT is ignored, since it is useless without the content that `snapshots`
-        receives.
-        """
-        if message.type != raft.MESSAGE_SNAPSHOT:
-            (self._running or self._require_running()).replica.step(message)
-
-    def health_check(self, hashed_range: HashedRange) -> raft.health_report:
-        """Return the report for the leader's health check, including the hash once it is ready."""
-        return self._require_running().maintenance.health_check(hashed_range)
-
-    def membership(self) -> raft.membership:
-        """Return the members of the cluster, for another node."""
-        state_machine = self._replica.state_machine
-        infos = snapshot_members(state_machine.members, state_machine.highest_member)
-        return raft.membership(state_machine.applied_index, state_machine.conf_state, infos)
-
-    def compare_membership(self, peer_membership: raft.membership) -> None:
-        """Compare another node's list of members with this node's. Stop if it was removed."""
-        self._replica.local_membership.compare(peer_membership)
-
-    def persisted_position(self) -> tuple[int, int]:
-        """Return the term and the newest committed entry that are on this node's disk."""
-        log = self._replica.raft.state.log
-        return self._wal.hard_state.term, min(log.committed, log.stable)
-
-    def check_persisted(self, term: int, index: int) -> None:
-        """Stop the node if it has lost this term or entry, which it had persisted earlier."""
-        self._replica.check_log(term, index)
-
-    def fail(self, reason: str) -> None:
-        """Stop the node permanently, and reject all calls with this reason."""
-        self._replica.fail(reason)
-
-    def report_unreachable(self, node: int) -> None:
-        """Record that messages to a member were probably lost."""
-        self._replica.report_unreachable(node)
-
-    @property
-    def snapshots(self) -> Snapshotter[StateMachine]:
-        """The receiver of snapshots that other members send."""
-        return self._require_running().disk_manager.snapshots
-
-    def disk_stats(self) -> DiskStats:
-        """Return disk statistics."""
-        running = self._require_running()
-        free, reserve = running.disk_manager.free_and_reserved_bytes()
-        return DiskStats(free, reserve, running.writer.times)
-
-    def longest_log_write(self, since: float) -> float:
-        """Return the longest log write in seconds after `since`, or 0.0 if none was slow.
-
-        `since` is on the clock of `time.monotonic`.
-        """
-        return self._require_running().writer.longest_write(since)
+        return self.replica.raft.state.role is Role.LEADER
 
     def seconds_with_leader(self) -> float:
         """Return how long this node has known its leader, in seconds, or 0.0 if it has none."""
-        running = self._running
-        if running is None:
-            return 0.0
-        return running.replica.cluster_view.leader_known_ns(running.clock.now()) / 1e9
-
-    def status(self) -> LocalStatus:
-        """Return the node's status."""
-        return self._require_running().status()
-
-
-def _wait_for_old_lease(config: NodeConfig, vfs: Vfs) -> None:
-    """Wait until the cache lease of an earlier process of this node has expired.
-
-    Other programs read the shared memory while the lease is valid. `make_segment` ends the lease at
-    once, but only if it can reach the old segment, which it cannot from another container or as
-    another user. The new shared memory id is recorded after the wait, so that a crash does not cut
-    the wait short.
-    """
-    from kvstore.hotcache.node_segment import shared_memory_id  # works only on Linux
-
-    old_id = read_shared_memory_id(vfs, config.data_dir)
-    new_id = shared_memory_id() if config.cache_size else 0
-    if new_id == old_id:
-        return
-    if old_id:
-        sleep(ELECTION_TICKS * config.tick)  # no lease is longer
-    write_shared_memory_id(vfs, config.data_dir, new_id)
+        return self.replica.cluster_view.leader_known_ns(self._clock.now()) / 1e9

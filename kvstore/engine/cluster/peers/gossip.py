@@ -216,7 +216,7 @@ class MemberGossip:
         self._reports[sender] = _Report(self._clock(), members)
         for node, member in members.items():
             if node == self._rules.local_info.node:
-                self._node.check_persisted(member.term, member.index)
+                self._node.replica.check_log(member.term, member.index)
             elif node in self._rules.members:
                 term, index = self._persisted_positions.get(node, (0, 0))
                 if member.index >= index:  # otherwise, the report may be about an old copy

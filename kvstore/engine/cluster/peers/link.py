@@ -190,7 +190,7 @@ class MemberChannel:
             reply = await connection.handshake(context.rules, self._node, STEP_TIMEOUT)
             if not self._accept(reply):
                 if reply.code == raft.HELLO_NOT_A_MEMBER:
-                    context.local_node.compare_membership(
+                    context.local_node.replica.local_membership.compare(
                         await connection.call(_MEMBERSHIP, None, STEP_TIMEOUT)
                     )
                 if self.cluster_id_mismatch and await context.local_node.has_quorum(STEP_TIMEOUT):
@@ -241,7 +241,9 @@ class MemberChannel:
         if peer_cluster_id != context.rules.cluster_id:
             self._set_problem(f"it belongs to cluster {peer_cluster_id:016x}", is_rejected=True)
             return False
-        result = context.rules.check_hello(reply.hello, is_leader=context.local_node.is_leader)
+        result = context.rules.check_hello(
+            reply.hello, is_leader=context.local_node.replica.is_leader
+        )
         if result.code != raft.HELLO_OK:
             self._set_problem(result.message, is_rejected=True)
         return result.code == raft.HELLO_OK

@@ -152,7 +152,7 @@ class Peers:
         self._info_sync.sync()
         for text in self.duplicate_members().values():
             self._warn_once(text)
-        if not self._node.has_leader:
+        if not self._node.replica.leader:
             self._request_membership()
         for node, member in self._members.items():
             member.send_keepalive()
@@ -175,7 +175,7 @@ class Peers:
         for info in membership.infos:
             if info.address and self.feature_level(info.node) is None:
                 self._try_address(info.node, info.address)
-        self._node.compare_membership(membership)
+        self._node.replica.local_membership.compare(membership)
 
     # ------------------------------------------------------------------ state of the members
 
@@ -282,7 +282,7 @@ class Peers:
     def send(self, message: raft.message) -> None:
         """Send a message to a member.
 
-        If the message cannot be sent, it is dropped, and `NodeInterface.report_unreachable` is
+        If the message cannot be sent, it is dropped, and `Replica.report_unreachable` is
         called in a later iteration of the event loop.
         """
         member = self._members.get(message.to)
@@ -294,7 +294,7 @@ class Peers:
     def _report_unreachable(self) -> None:
         nodes, self._unreachable = self._unreachable, set()
         for node in nodes:
-            self._node.report_unreachable(node)
+            self._node.replica.report_unreachable(node)
 
 
 _MIN_LOGGED_NS: Final = 10_000_000_000
@@ -355,7 +355,7 @@ class MemberInfoSync:
 
     def sync(self) -> None:
         """If this node is the leader, update one member whose details in the log are stale."""
-        if self._task is not None or not self._node.is_leader:
+        if self._task is not None or not self._node.replica.is_leader:
             return
         members = self._rules.members
         for node in [node for node in self._infos if self._rules.is_removed(node)]:

@@ -105,7 +105,7 @@ class RaftService(raft.RAFT_V1AsyncServer):
             self._peers.on_address_claimed(hello)
         if self._node is not None and self._rules.must_yield(hello):
             self.has_yielded = True
-            self._node.fail(
+            self._node.replica.fail(
                 f"cluster {hello.cluster_id:016x}, to which node {hello.node} at "
                 f"{hello.address} belongs, has a member at this address"
             )
@@ -124,7 +124,7 @@ class RaftService(raft.RAFT_V1AsyncServer):
                 "reach it: start it with --listen=ADDRESS or --advertise=HOST:PORT",
             )
         node = self._node
-        is_leader = node is not None and node.is_leader
+        is_leader = node is not None and node.replica.is_leader
         is_connected = self._peers is not None and self._peers.feature_level(hello.node) is not None
         result = self._rules.check_hello(hello, is_leader=is_leader, is_connected=is_connected)
         if self._peers is not None and result.code == raft.HELLO_OK:
@@ -141,7 +141,7 @@ class RaftService(raft.RAFT_V1AsyncServer):
             await node.propose_conf_change(member_update_change(info), deadline)
         except RequestError as error:
             return HandshakeResult(raft.HELLO_WAIT, f"node {info.node} cannot join yet: {error}")
-        return self._rules.check_hello(hello, is_leader=node.is_leader)
+        return self._rules.check_hello(hello, is_leader=node.replica.is_leader)
 
     def _authenticated_member(self, context: Context) -> raft.hello:
         """Return the hello of the accepted caller on this connection, and record its activity.
@@ -163,9 +163,13 @@ class RaftService(raft.RAFT_V1AsyncServer):
     def RAFT_MESSAGE(self, arg: raft.message, context: Context) -> Any:
         # Not async, because it never waits.
         member = self._authenticated_member(context)
-        # A member cannot vote or acknowledge entries on behalf of another.
-        if self._node is not None and (arg.from_ == member.node or arg.type in _FORWARDED_TYPES):
-            self._node.step(arg)
+        if (
+            self._node is not None
+            # A member cannot vote or acknowledge entries on behalf of another.
+            and (arg.from_ == member.node or arg.type in _FORWARDED_TYPES)
+            and arg.type != raft.MESSAGE_SNAPSHOT  # useless without the content of RAFT_SNAPSHOT
+        ):
+            self._node.replica.step(arg)
         return NO_REPLY
 
     def RAFT_ALIVE(self, context: Context) -> Any:
@@ -190,7 +194,9 @@ class RaftService(raft.RAFT_V1AsyncServer):
         self._authenticated_member(context)
         if self._node is None:
             raise RemoteSystemError
-        return self._node.health_check(HashedRange(arg.revision, arg.compacted_revision))
+        return self._node.maintenance.health_check(
+            HashedRange(arg.revision, arg.compacted_revision)
+        )
 
     def RAFT_MEMBERSHIP(self, context: Context) -> Any:
         # Not async, because it never waits.
@@ -200,7 +206,7 @@ class RaftService(raft.RAFT_V1AsyncServer):
             raise AuthError(AuthStat.AUTH_TOOWEAK)
         if self._node is None:
             raise RemoteSystemError
-        return self._node.membership()
+        return self._node.replica.local_membership.describe()
 
     def RAFT_GOSSIP(self, arg: raft.gossip, context: Context) -> Any:
         # Not async, because it never waits.

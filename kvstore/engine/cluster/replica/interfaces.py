@@ -283,32 +283,6 @@ class OtherMembers(Protocol):
         """Send a health check to a member; `callback` later gets its report, or None."""
 
 
-class NoOtherMembers:
-    """The `OtherMembers` of a cluster of one node."""
-
-    def feature_level(self, node: int) -> int | None:
-        """Return None."""
-        return None
-
-    def commit_index(self) -> int:
-        """Return 0."""
-        return 0
-
-    def duplicate_members(self) -> Mapping[int, str]:
-        """Return an empty mapping."""
-        return {}
-
-    cluster_id_mismatches = diverged_members = duplicate_members
-
-    def check(
-        self,
-        to: int,
-        hashed_range: HashedRange,
-        callback: Callable[[raft.health_report | None], None],
-    ) -> None:
-        """Do nothing."""
-
-
 # Errors.
 
 

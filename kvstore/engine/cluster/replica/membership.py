@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore._generated import kv, raft
 from kvstore.engine.errors import NodeError
 from kvstore.engine.results import NodeHealth
-from kvstore.mvcc.members import members_of
+from kvstore.mvcc.members import members_of, snapshot_members
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -245,6 +245,12 @@ class LocalMembership:
         self._was_member = False
         self.removed = False
         """True if this node was removed from its cluster, and has stopped permanently."""
+
+    def describe(self) -> raft.membership:
+        """Return the members of the cluster, for another node to `compare`."""
+        state_machine = self._replica.state_machine
+        infos = snapshot_members(state_machine.members, state_machine.highest_member)
+        return raft.membership(state_machine.applied_index, state_machine.conf_state, infos)
 
     def compare(self, peer_membership: raft.membership) -> None:
         """Compare another member's configuration with this node's. Stop if this node was removed.

@@ -191,7 +191,7 @@ async def test_deleted_lock_does_not_delay_changes(
         await wait_until((tmp_path / "lock").exists)
         await wait_until(lambda: "replaced: lock" in caplog.text)
         await node.propose(put(b"k"), soon())
-        assert node.health_check(NO_CONTENT).state == raft.HASH_NOT_ASKED_DISK_DAMAGED
+        assert node.maintenance.health_check(NO_CONTENT).state == raft.HASH_NOT_ASKED_DISK_DAMAGED
     assert "rewriting the data" not in caplog.text
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -13,13 +13,15 @@ import pytest
 
 from kvstore._generated import kv, raft
 from kvstore.config import NodeConfig
-from kvstore.engine.cluster.node.node import Node
+from kvstore.engine.cluster.node.node import Node, PeerPorts
 from kvstore.engine.cluster.node.recovery import InitialCluster
 from kvstore.engine.results import Commit
 from kvstore.hotcache import node_segment
 from kvstore.mvcc.command_results import RequestError
+from kvstore.storage.directory import DirectoryLock
+from kvstore.storage.vfs import OsVfs, Vfs
 from tests.kvstore.engine.cluster.replica.group import put
-from tests.kvstore.records import entry, members, message
+from tests.kvstore.records import entry, message
 from tests.kvstore.service.calls import read_call
 from tests.kvstore.storage.faulty_disk import GatedVfs
 
@@ -35,6 +37,39 @@ def config(directory: Path, **settings: Any) -> NodeConfig:
     return NodeConfig(node_id=1, data_dir=directory, segment_size=1 << 16, **settings)
 
 
+class NoPeers:
+    """All ports of a node that reaches no other member."""
+
+    def _ignore(self, *_: object) -> None:
+        """Do nothing."""
+
+    send = last_active = feature_level = check = _ignore
+    commit_index = int
+    duplicate_members = cluster_id_mismatches = diverged_members = dict
+
+    def problem(self, node_id: int) -> str:
+        return ""
+
+    def is_rejected(self, node_id: int) -> bool:
+        return False
+
+
+@asynccontextmanager
+async def started(
+    config: NodeConfig, vfs: Vfs | None = None, initial_cluster: InitialCluster | None = None
+) -> AsyncIterator[Node]:
+    """Lock the directory and run a node without peers in it. The node may not be ready yet."""
+    (vfs or OsVfs()).make_directory(config.data_dir)
+    ports = PeerPorts(NoPeers(), NoPeers(), NoPeers())
+    with closing(DirectoryLock(config.data_dir)) as lock:
+        vfs = vfs or OsVfs(lock.check)
+        node = await Node.start(config, vfs, lock, b"", initial_cluster, lambda _: ports)
+        try:
+            yield node
+        finally:
+            await node.stop()
+
+
 @asynccontextmanager
 async def serving(
     directory: Path,
@@ -44,14 +79,13 @@ async def serving(
 ) -> AsyncIterator[Node]:
     if vfs is not None:
         settings["quick_sync"] = 0.0  # otherwise the event loop would block at the gate
-    node = Node(config(directory, **settings), vfs, initial_cluster)
-    await node.start()
-    try:
-        yield node
-    finally:
-        if vfs is not None:
-            vfs.gate.set()
-        await node.stop()
+    async with started(config(directory, **settings), vfs, initial_cluster) as node:
+        await node.ready
+        try:
+            yield node
+        finally:
+            if vfs is not None:
+                vfs.gate.set()
 
 
 async def test_node_waits_for_old_cache_lease(
@@ -60,7 +94,7 @@ async def test_node_waits_for_old_cache_lease(
     memory_id = 1
     waits: list[float] = []
     monkeypatch.setattr(node_segment, "shared_memory_id", lambda: memory_id)
-    monkeypatch.setattr("kvstore.engine.cluster.node.node.sleep", waits.append)
+    monkeypatch.setattr("kvstore.engine.cluster.node.storage.sleep", waits.append)
     # If the id has changed, the node waits for an election timeout of 1 s.
     for memory_id, expected in ((1, []), (1, []), (2, [1.0]), (2, [1.0])):  # noqa: B007 (read above)
         async with serving(tmp_path, cache_size=1 << 20):
@@ -71,9 +105,10 @@ async def test_node_waits_for_old_cache_lease(
 
     memory_id = 3
     with monkeypatch.context() as patched:
-        patched.setattr("kvstore.engine.cluster.node.node.sleep", die)
+        patched.setattr("kvstore.engine.cluster.node.storage.sleep", die)
         with pytest.raises(KeyboardInterrupt):
-            Node(config(tmp_path, cache_size=1 << 20))
+            async with serving(tmp_path, cache_size=1 << 20):
+                pass
     async with serving(tmp_path, cache_size=0):  # other programs may still read the old memory
         assert waits == [1.0, 1.0]
     async with serving(tmp_path, cache_size=1 << 20):
@@ -126,7 +161,7 @@ async def test_full_disk_rejects_changes(tmp_path: Path) -> None:
         vfs.write_error = errno.ENOSPC
         # Other nodes may already have this entry, so the node keeps trying to write it.
         pending_change = change(node, b"caught")
-        writer = node._require_running().writer  # noqa: SLF001 (the alarm comes much later)
+        writer = node.storage.writer  # the alarm comes much later
         await wait_until(lambda: writer.disk_full_reason)
         assert not pending_change.done()
         assert await error_codes(change(node, b"refused")) == (kv.KV_NO_SPACE, kv.KV_EXECUTED_NO)
@@ -169,16 +204,6 @@ THREE_MEMBERS = InitialCluster(
 """The initial members of a cluster. The log begins with one entry per member."""
 
 
-async def test_snapshot_message_without_content_is_ignored(tmp_path: Path) -> None:
-    point = raft.snapshot_metadata(1000, 5, members(1, 2, 3))
-    async with serving(tmp_path, initial_cluster=THREE_MEMBERS) as node:
-        node.step(message(raft.MESSAGE_SNAPSHOT, term=5, snapshot=point))
-        await asyncio.sleep(0.2)  # time to handle the message
-        assert node.status().last_index == 3
-    async with serving(tmp_path, initial_cluster=THREE_MEMBERS) as node:
-        assert node.status().last_index == 3
-
-
 async def test_persisted_position_excludes_unwritten_entries(tmp_path: Path) -> None:
     """Replace entries on disk with new ones, which a crash could still lose.
 
@@ -193,11 +218,11 @@ async def test_persisted_position_excludes_unwritten_entries(tmp_path: Path) -> 
 
     vfs = GatedVfs()
     async with serving(tmp_path, vfs, THREE_MEMBERS) as node:
-        node.step(append(2, last=9, commit=3))
+        node.replica.step(append(2, last=9, commit=3))
         await wait_until(lambda: node.persisted_position() == (2, 3) and vfs.syncs)
         await asyncio.sleep(0.1)
         vfs.gate.clear()
-        node.step(append(3, last=7, commit=7))
+        node.replica.step(append(3, last=7, commit=7))
         assert node.persisted_position() == (2, 3)
         vfs.gate.set()
         await wait_until(lambda: node.persisted_position() == (3, 7))
@@ -208,7 +233,7 @@ async def test_follower_accepts_entry_larger_than_segment(tmp_path: Path) -> Non
     append = message(raft.MESSAGE_APPEND, log_term=1, index=3, commit=4, entries=(large,))
     async with serving(tmp_path, initial_cluster=THREE_MEMBERS) as node:
         failed = asyncio.ensure_future(node.failed())
-        node.step(append)
+        node.replica.step(append)
         await wait_until(lambda: failed.done() or node.persisted_position() == (1, 4))
         assert not failed.done(), failed.result()
         failed.cancel()

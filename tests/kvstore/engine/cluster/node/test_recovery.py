@@ -11,7 +11,6 @@ import pytest
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
 from kvstore.config import NodeConfig
-from kvstore.engine.cluster.node.node import Node
 from kvstore.engine.cluster.node.recovery import Replay, align_log, log_directory, recover
 from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError
 from kvstore.engine.cluster.replica.options import THIS_RELEASE
@@ -25,6 +24,7 @@ from kvstore.storage.snapshots import SnapshotStore
 from kvstore.storage.stored_log import SnapshotPoint, StoredLog
 from kvstore.storage.vfs import OsVfs
 from kvstore.storage.wal import Wal
+from tests.kvstore.engine.cluster.node.test_node import started
 from tests.kvstore.engine.cluster.replica.group import put
 from tests.kvstore.records import members
 from tests.kvstore.storage.faulty_disk import Crash, FaultyDisk
@@ -47,13 +47,10 @@ def run_once(directory: Path, *changes: commands.command) -> int:
     """Start a node, make some changes, and stop the node. Return the cluster id."""
 
     async def run() -> int:
-        node = Node(config(directory))
-        try:
-            await node.start()
+        async with started(config(directory)) as node:
+            await node.ready
             for change in changes:
                 await node.propose(change, asyncio.get_running_loop().time() + 10)
-        finally:
-            await node.stop()
         return node.cluster_id
 
     return asyncio.run(run())
@@ -103,24 +100,24 @@ async def test_log_with_second_voter_needs_quorum(tmp_path: Path) -> None:
     entry = make_entry(raft.ENTRY_CONF_CHANGE, 0, change.to_xdr())
     await asyncio.to_thread(append_to_log, tmp_path, entry)
 
-    node = Node(config(tmp_path))
-    start_task = asyncio.create_task(node.start())
-    await asyncio.sleep(0.05)
-    assert not node.is_leader  # the other member may be leader for an election timeout
-    await start_task
-    with pytest.raises(NodeError) as raised:
-        await node.propose(put(b"a"), asyncio.get_running_loop().time() + 1)
-    assert raised.value.code == kv.KV_NO_QUORUM
-    assert raised.value.unreachable == (kv.kv_node(2, "other:9002"),)
-    assert "other:9002" in raised.value.message
-    assert [(member.id, member.reachable) for member in node.members()] == [(1, True), (2, False)]
-    await node.stop()
+    async with started(config(tmp_path)) as node:
+        await asyncio.sleep(0.05)
+        assert not node.is_leader  # the other member may be leader for an election timeout
+        await node.ready
+        with pytest.raises(NodeError) as raised:
+            await node.propose(put(b"a"), asyncio.get_running_loop().time() + 1)
+        assert raised.value.code == kv.KV_NO_QUORUM
+        assert raised.value.unreachable == (kv.kv_node(2, "other:9002"),)
+        assert "other:9002" in raised.value.message
+        reachable = [(member.id, member.reachable) for member in node.members()]
+        assert reachable == [(1, True), (2, False)]
 
 
-def test_directory_of_another_node_is_rejected(tmp_path: Path) -> None:
-    run_once(tmp_path)
+async def test_directory_of_another_node_is_rejected(tmp_path: Path) -> None:
+    await asyncio.to_thread(run_once, tmp_path)
     with pytest.raises(WrongOwnerError):
-        Node(config(tmp_path, node_id=2))
+        async with started(config(tmp_path, node_id=2)):
+            pass
 
 
 def test_unfinished_new_log_is_completed(tmp_path: Path) -> None:

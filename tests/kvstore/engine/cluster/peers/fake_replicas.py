@@ -38,9 +38,10 @@ def message(to: int, index: int = 0, data: bytes = b"", *, from_: int = 1) -> ra
 
 
 class FakeReplica:
-    """A fake replica that records the calls it gets."""
+    """A fake node, and also its replica and their parts. It records the calls it gets."""
 
     def __init__(self) -> None:
+        self.replica = self.maintenance = self.local_membership = self
         self.messages: list[raft.message] = []
         self.unreachable: list[int] = []
         self.calls: list[tuple[int, bytes, int]] = []
@@ -50,7 +51,7 @@ class FakeReplica:
         """The newest term and committed entry on its disk."""
         self.missing: list[tuple[int, int]] = []
         self.is_leader = False
-        self.has_leader = True
+        self.leader = 1
         self.is_in_quorum = True
         self.reported_membership = MEMBERSHIP
         self.memberships: list[raft.membership] = []
@@ -62,16 +63,16 @@ class FakeReplica:
     def step(self, message: raft.message) -> None:
         self.messages.append(message)
 
-    def membership(self) -> raft.membership:
+    def describe(self) -> raft.membership:
         return self.reported_membership
 
-    def compare_membership(self, peer_membership: raft.membership) -> None:
+    def compare(self, peer_membership: raft.membership) -> None:
         self.memberships.append(peer_membership)
 
     def persisted_position(self) -> tuple[int, int]:
         return self.persisted
 
-    def check_persisted(self, term: int, index: int) -> None:
+    def check_log(self, term: int, index: int) -> None:
         persisted_term, persisted_index = self.persisted
         if term > persisted_term or index > persisted_index:
             self.missing.append((term, index))

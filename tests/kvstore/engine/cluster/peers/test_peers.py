@@ -49,6 +49,15 @@ async def test_message_with_foreign_sender_is_ignored(members: MemberPair) -> No
     assert [message.index for message in second.replica.messages] == [6]
 
 
+async def test_snapshot_message_without_content_is_ignored(members: MemberPair) -> None:
+    first, second = members
+    point = raft.snapshot_metadata(1000, 5, records.members(1, 2))
+    first.connections.send(records.message(raft.MESSAGE_SNAPSHOT, 2, 1, term=5, snapshot=point))
+    first.connections.send(message(2, index=6))
+    await wait_until(lambda: second.replica.messages)
+    assert [message.type for message in second.replica.messages] == [raft.MESSAGE_APPEND]
+
+
 async def test_messages_to_stalled_member_are_dropped() -> None:
     first, second = await PeerNode(1).open(), await PeerNode(2).open()
     is_flowing = asyncio.Event()
@@ -235,7 +244,7 @@ async def test_unknown_members_are_found_through_seed(members: MemberPair, third
         members=records.members(1, 2, 3),
         infos=(first.rules.local_info, second.rules.local_info),
     )
-    third.replica.has_leader = False
+    third.replica.leader = 0
     third.join(CLUSTER, third.rules.local_info)
     third.highest_id = 0  # so the others may have been added later
     await wait_until(lambda: third.connections.last_active(1) and third.connections.last_active(2))

@@ -1,0 +1,116 @@
+"""The disk and the shared memory of a node."""
+
+from __future__ import annotations
+
+import asyncio
+from time import sleep
+from typing import TYPE_CHECKING
+
+from kvstore.engine.cluster.node.disk_manager import DiskManager, DiskWorker
+from kvstore.engine.cluster.node.log_writer import LogWriter
+from kvstore.engine.results import DiskStats
+from kvstore.hotcache.segment_lifecycle import make_segment
+from kvstore.raft.election import ELECTION_TICKS
+from kvstore.storage.directory import read_shared_memory_id, write_shared_memory_id
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from kvstore.config import NodeConfig
+    from kvstore.engine.cluster.node.recovery import Recovered
+    from kvstore.engine.cluster.replica.interfaces import ChunkPort
+    from kvstore.engine.cluster.replica.replica import Replica
+    from kvstore.hotcache.key_publisher import CacheStats
+    from kvstore.hotcache.segment_lifecycle import SegmentKeeper
+    from kvstore.storage.vfs import Vfs
+
+
+class NodeStorage:
+    """The log, the snapshots and the hot keys, with their threads. Implements `LocalStorage`."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        vfs: Vfs,
+        recovered: Recovered,
+        segment: SegmentKeeper | None,
+        chunks: ChunkPort,
+        replica: Callable[[], Replica],
+    ) -> None:
+        """`replica` returns the replica, which is created after this object."""
+        loop = asyncio.get_running_loop()
+        self.wal = recovered.wal
+        self.worker = DiskWorker(loop)
+        self.writer = LogWriter(recovered.wal, loop, config.quick_sync)
+        self.disk_manager = DiskManager(
+            config, vfs, recovered, self.worker, self.writer, chunks, replica
+        )
+        self.longest_log_write = self.writer.longest_write
+        self._segment = segment
+
+    async def stop_threads(self) -> None:
+        """Finish the pending writes."""
+        await asyncio.to_thread(self.disk_manager.stop)
+        await asyncio.to_thread(self.writer.stop)
+
+    def disk_stats(self) -> DiskStats:
+        """Return disk statistics."""
+        free, reserve = self.disk_manager.free_and_reserved_bytes()
+        return DiskStats(free, reserve, self.writer.times)
+
+    def log_bytes(self) -> int:
+        """Return the size of the log's files."""
+        return sum(map(_size, self.wal.directory.glob("*")))
+
+    @property
+    def cache_segment(self) -> str:
+        """The name of the shared memory segment that caches hot keys, or "" if there is none."""
+        return "" if self._segment is None else self._segment.name
+
+    def restrict_shared_keys(self, may_share: Callable[[bytes, bytes], bool]) -> None:
+        """Evict all shared keys, and from now on share only those that `may_share` allows."""
+        if self._segment is not None:
+            self._segment.restrict_shared_keys(may_share)
+
+    def cache_stats(self) -> CacheStats | None:
+        """Return the statistics of the shared memory, or None if there is none."""
+        return None if self._segment is None else self._segment.publisher.stats()
+
+
+def _size(file: Path) -> int:
+    try:
+        return file.stat().st_size
+    except FileNotFoundError:  # a segment that was just renamed or removed
+        return 0
+
+
+def open_segment(config: NodeConfig, vfs: Vfs, cluster_id: int) -> SegmentKeeper | None:
+    """Create the shared memory, if any, once the cache lease of an earlier process has expired.
+
+    Other programs read the shared memory while the lease is valid. `make_segment` ends the lease at
+    once, but only if it can reach the old segment, which it cannot from another container or as
+    another user. The new shared memory id is recorded after the wait, so that a crash does not cut
+    the wait short.
+    """
+    from kvstore.hotcache.node_segment import shared_memory_id  # works only on Linux
+
+    old_id = read_shared_memory_id(vfs, config.data_dir)
+    new_id = shared_memory_id() if config.cache_size else 0
+    if new_id != old_id:
+        if old_id:
+            sleep(ELECTION_TICKS * config.tick)  # no lease is longer
+        write_shared_memory_id(vfs, config.data_dir, new_id)
+    return make_segment(config, cluster_id)
+
+
+class NoCache:
+    """The `Cache` of a node that shares no memory."""
+
+    lease_wanted = age_wanted = has_invalidated = False
+
+    def _ignore(self, *_: object, is_settled: bool = False) -> None:
+        """Do nothing."""
+
+    invalidate = invalidate_all = publish = publish_state = record_read = _ignore
+    publish_lease = publish_fresh_time = tick = _ignore
