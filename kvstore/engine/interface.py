@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from kvstore.engine.errors import NodeError
     from kvstore.engine.results import Commit, DiskStats, MemberView
     from kvstore.hotcache.key_publisher import CacheStats
+    from kvstore.mvcc.state_machine import StateMachine
 
 
 ReadItem: TypeAlias = "Callable[[bytes, bytes, int], kv.kv_item | None]"
@@ -117,6 +118,26 @@ class LocalStorage(Protocol):
         """Return the slowest log write since `since`, in seconds, or 0.0 if none was slow."""
 
 
+class LocalData(Protocol):
+    """The keys of a node that stores them itself, for the APIs that only such a node serves."""
+
+    @property
+    def state_machine(self) -> StateMachine: ...
+    @property
+    def storage(self) -> LocalStorage: ...
+    @property
+    def large_replies(self) -> ReplyQueue: ...
+    async def get_all(self, call: ReadCall, *keys: bytes) -> list[kv.kv_item | None]:
+        """Read several keys together, in about the time that one takes."""
+
+
+class ReplyQueue(Protocol):
+    """The queue in which connections take turns to get large replies."""
+
+    async def wait(self, peer: object, size: int) -> None:
+        """Return when a reply of this size may be sent."""
+
+
 class ReadIndexBatch(Protocol):
     """Raft's ReadIndex for many reads at once: one round of messages confirms the newest state."""
 
@@ -175,6 +196,9 @@ class Engine(Protocol):
     @property
     def storage(self) -> LocalStorage | None:
         """The node's disk and shared memory, or None if other processes store the data."""
+
+    def local_data(self) -> LocalData:
+        """Return the keys. Raises `RequestError` (KV_UNSUPPORTED) if other processes store them."""
 
     @property
     def properties(self) -> Mapping[str, str]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from kvstore.api.etcd.callers import ApiRequestContext
-    from kvstore.engine.cluster.node.node import Node
 
 _Part: TypeAlias = "kv.kv_compare | kv.kv_operation"
 
@@ -101,8 +100,7 @@ async def _authorise(parts: Sequence[_Part], context: ApiRequestContext) -> None
             await context.catch_up()
             rule_set = service.lease_rights.rule_set(identity)
             rights = service.lease_rights.rights(rule_set, Operation.WRITE)
-            # Nodes with their data in etcd do not have this API.
-            cast("Node", service.node).state_machine.store.leases.authorise(leases, rights)
+            service.node.local_data().state_machine.store.leases.authorise(leases, rights)
     except RequestError as error:
         result = kv.kv_txn_result_default(error.code, to_kv_error(error))
         raise error_for_result(result, identity) from None

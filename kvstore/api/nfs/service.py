@@ -572,16 +572,16 @@ class NfsService(nfs3.NFS_V3AsyncServer):
     @_handle_errors(nfs3.FSSTAT3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_FSSTAT(self, arg: nfs3.nfs_fh3, context: Context) -> Any:
         file = await self.volume.find(context, arg.data)
-        engine = self._store.engine
-        status, disk = engine.status(), engine.storage.disk_stats()
+        data = self._store.engine.local_data()
+        state_machine, disk = data.state_machine, data.storage.disk_stats()
         free = max(0, disk.free_bytes - disk.reserve_bytes)
         return nfs3.FSSTAT3res_NFS3_OK(
             nfs3.FSSTAT3resok(
                 self._attributes(arg.data, file),
-                tbytes=status.data_bytes + free,
+                tbytes=state_machine.data_bytes + free,
                 fbytes=free,
                 abytes=free,
-                tfiles=status.keys + _FREE_FILES,
+                tfiles=state_machine.keys + _FREE_FILES,
                 ffiles=_FREE_FILES,
                 afiles=_FREE_FILES,
                 invarsec=0,

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from time import monotonic, time
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -33,7 +33,7 @@ from rpcgen_py.runtime.context import Context, Identity, Peer
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from kvstore.engine.cluster.node.node import Node
+    from kvstore.engine.interface import Engine
     from kvstore.service.kv_service import KvService
     from kvstore.service.policy import Operation
 
@@ -113,9 +113,9 @@ class VolumeStore:
         """The sequence numbers of pending changes, in order."""
 
     @property
-    def engine(self) -> Node:
-        """The node that stores the keys. Nodes backed by etcd do not serve files."""
-        return cast("Node", self._service.node)
+    def engine(self) -> Engine:
+        """The engine that stores the keys. Nodes backed by etcd do not serve files."""
+        return self._service.node
 
     def _policy_for(self, caller: Caller) -> Policy:
         policy = self._service.policy
@@ -130,7 +130,7 @@ class VolumeStore:
 
     def time_of(self, revision: int) -> int:
         """Return the Unix time of a revision in seconds."""
-        return self.engine.time_of(revision)
+        return self.engine.local_data().state_machine.time_of(revision)
 
     def age_of(self, item: kv.kv_item) -> float:
         """Return an item's age in seconds. It is never negative, even with clock skew."""
@@ -163,7 +163,7 @@ class VolumeStore:
 
     async def get_all(self, *keys: bytes) -> list[kv.kv_item | None]:
         """Return the newest items of several keys. This takes as long as reading one key."""
-        return await self.engine.get_all(_call(FILES_NAMESPACE), *keys)
+        return await self.engine.local_data().get_all(_call(FILES_NAMESPACE), *keys)
 
     async def range(
         self,
@@ -194,7 +194,7 @@ class VolumeStore:
 
     def events(self, position: kv.kv_watch_position) -> kv.kv_watch_ok:
         """Return some of the events of all users' keys from a position on, without waiting."""
-        return self.engine.state_machine.events(b"", (), position, limit=0, flags=0)
+        return self.engine.local_data().state_machine.events(b"", (), position, limit=0, flags=0)
 
     async def put(self, caller: Caller, key: bytes, value: bytes) -> int:
         """Put a key, and return the revision."""

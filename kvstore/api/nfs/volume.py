@@ -112,7 +112,8 @@ class Volume:
             file = await self._read_version(file, seen_revision.revision)
         if is_first_part:  # the next read from the start gets the newest version
             self._seen_revisions[key] = _SeenRevision(file.revision, deadline=0.0)
-        await self._store.engine.large_replies.wait(caller.peer, len(file.value or b""))
+        large_replies = self._store.engine.local_data().large_replies
+        await large_replies.wait(caller.peer, len(file.value or b""))
         return file
 
     async def _read_version(self, file: CachedFile, revision: int) -> CachedFile:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from msgspec import Struct
@@ -513,6 +513,10 @@ class EtcdEngine:
     async def open_session(self, _: ReadCall) -> kv.kv_session_open_ok:
         """Reject the call: with data in etcd, a change can be made twice if it is sent twice."""
         raise RequestError(kv.KV_UNSUPPORTED, "there are no sessions with data in etcd")
+
+    def local_data(self) -> NoReturn:
+        """Reject the call, because the keys are in etcd."""
+        raise RequestError(kv.KV_UNSUPPORTED, "this is not possible with data in etcd")
 
 
 def _revisions(header: pb.ResponseHeader, *, is_changed: bool) -> tuple[int, int]:

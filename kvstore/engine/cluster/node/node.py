@@ -328,13 +328,9 @@ class Node(Reader):
             if node not in raised
         )
 
-    def time_of(self, revision: int) -> int:
-        """Return the Unix time in seconds at which a revision was created, or 0 if it is unknown.
-
-        The time comes from the leader's clock, so it may go backwards. All nodes return the same
-        time.
-        """
-        return self.state_machine.time_of(revision)
+    def local_data(self) -> Self:
+        """Return this node itself, which implements `LocalData`."""
+        return self
 
     @property
     def knows_policy(self) -> bool:
