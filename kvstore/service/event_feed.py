@@ -88,8 +88,8 @@ class Subscription(ABC):
 class EventFeed:
     """The current subscriptions of a node. It works between `start` and `stop`."""
 
-    def __init__(self, node: Engine) -> None:
-        self._node = node
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
         self._index: RangeIndex[Subscription] = RangeIndex(secrets.randbelow)
         self._task: asyncio.Task[None] | None = None
         self.revision = 0
@@ -104,7 +104,7 @@ class EventFeed:
 
     def start(self) -> None:
         """Begin with the next change."""
-        self.revision = self.pushed_revision = self._node.state_machine.revision
+        self.revision = self.pushed_revision = self._engine.state_machine.revision
         self._task = asyncio.create_task(self._follow())
 
     def stop(self) -> None:
@@ -115,7 +115,7 @@ class EventFeed:
 
     def advance(self) -> None:
         """Reach the node's revision soon, even if only other namespaces have changed."""
-        if self.revision < self._node.state_machine.revision:
+        if self.revision < self._engine.state_machine.revision:
             self._end_poll()
 
     def join(self, subscription: Subscription) -> bool:
@@ -160,7 +160,7 @@ class EventFeed:
         events: list[kv.kv_event] = []
         while True:
             future: asyncio.Future[kv.kv_watch_ok] = asyncio.get_running_loop().create_future()
-            end_poll = self._node.start_watch(arg, position, future_callback(future))
+            end_poll = self._engine.start_watch(arg, position, future_callback(future))
             if not flags & kv.KV_WATCH_NO_WAIT:
                 self._end_poll = end_poll
             ok = await future
@@ -176,7 +176,7 @@ class EventFeed:
         is_serving = True
         while is_serving:
             flags = kv.KV_PREVIOUS
-            if self.revision < self._node.state_machine.revision:
+            if self.revision < self._engine.state_machine.revision:
                 flags |= kv.KV_WATCH_NO_WAIT
                 await asyncio.sleep(0)
             try:
@@ -187,7 +187,7 @@ class EventFeed:
             except RequestError as error:
                 # The subscriptions get this error when they read, if it concerns their keys.
                 is_serving = error.code == kv.KV_COMPACTED
-                self.revision = self._node.state_machine.revision
+                self.revision = self._engine.state_machine.revision
                 steps = map(self._leave_behind, list(self._index))
             self._slice_count, deadline = 0, monotonic() + SLICE
             for _ in steps:

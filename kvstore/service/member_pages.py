@@ -34,8 +34,8 @@ _START_MS: Final = 10_000
 class MemberPages:
     """The last known addresses of the other members' status pages."""
 
-    def __init__(self, node: Engine, forwarder: LeaderForwarder | None) -> None:
-        self._node = node
+    def __init__(self, engine: Engine, forwarder: LeaderForwarder | None) -> None:
+        self._engine = engine
         self._forwarder = forwarder
         self._pages: dict[int, str] = {}
         self._answered: set[int] = set()
@@ -44,11 +44,11 @@ class MemberPages:
     async def follow_members(self) -> None:
         """Ask each member whenever it becomes reachable, until this task is cancelled."""
         while True:
-            members = self._node.members()
+            members = self._engine.members()
             reachable = {member.id for member in members if member.reachable}
             self._answered &= reachable
             await asyncio.gather(
-                *map(self.look_up, reachable - self._answered - {self._node.node_id})
+                *map(self.look_up, reachable - self._answered - {self._engine.node_id})
             )
             await asyncio.sleep(_CHECK_INTERVAL)
 

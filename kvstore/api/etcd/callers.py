@@ -160,7 +160,7 @@ class ApiRequestContext:
 
     def check_leader(self) -> None:
         """Raise `ApiError` if the client needs a leader, and the node knows none."""
-        if self.needs_leader and self.service.node.leader is None:
+        if self.needs_leader and self.service.engine.leader is None:
             raise error_for_code(kv.KV_NO_QUORUM)
 
     def check_token(self) -> None:
@@ -233,7 +233,7 @@ class ApiRequestContext:
             if isinstance(reply, (DeferredReply, CoroutineType)):
                 reply = await _PendingReply.of(reply, self)
             self._callbacks.clear()
-            node_id = self.service.node.node_id
+            node_id = self.service.engine.node_id
             if reply.header.node_id != node_id:  # the leader has answered, but the client called us
                 reply = replace(reply, header=replace(reply.header, node_id=node_id))
             result = reply.result
@@ -251,7 +251,7 @@ class ApiRequestContext:
             await asyncio.sleep(_RETRY_DELAY)
             if self._is_cancelled:
                 break
-            if self.service.node.leader is not None:
+            if self.service.engine.leader is not None:
                 return True
             if self.needs_leader or self.service.watches.stopping.is_set():
                 break
@@ -267,7 +267,7 @@ class ApiRequestContext:
 
     async def catch_up_with_forwarded(self) -> None:
         """Wait for the changes that this node has acknowledged, which a member of etcd has."""
-        if self.service.node.state_machine.revision < self.service.forwarded_revision:
+        if self.service.engine.state_machine.revision < self.service.forwarded_revision:
             await self.catch_up()
 
     def cancel(self) -> None:
@@ -323,5 +323,5 @@ class _PendingReply(asyncio.Future[Any]):
         if request.has_room or request.is_stream or isinstance(reply, BaseException):
             return
         # The reply has to wait until the client reads. Only the leader's replies are copies.
-        if reply.header.node_id != self._context.service.node.node_id:
+        if reply.header.node_id != self._context.service.engine.node_id:
             request.hold(len(reply.to_xdr()))

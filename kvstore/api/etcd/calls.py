@@ -66,7 +66,7 @@ async def member_list(_: pb.MemberListRequest, context: ApiRequestContext) -> pb
 
 async def _http_address(service: KvService, node_id: int) -> str:
     """Return the address of a member's HTTP port, or ""."""
-    if node_id == service.node.node_id:
+    if node_id == service.engine.node_id:
         return service.report.page
     return await service.member_pages.look_up(node_id)
 
@@ -93,7 +93,7 @@ async def check_health(
     """Answer gRPC's health check. As in etcd, a node without a leader also counts as serving."""
     if request.service:
         raise ApiError(GrpcCode.NOT_FOUND, "unknown service")
-    is_removed = isinstance(context.service.node, RefusingNode)
+    is_removed = isinstance(context.service.engine, RefusingNode)
     return pb.HealthCheckResponse(status="NOT_SERVING" if is_removed else "SERVING")
 
 
@@ -148,7 +148,9 @@ async def authenticate(
         log_denial(context.identity, f"log in as {account} with a wrong password")
         text = "etcdserver: authentication failed, invalid user ID or password"
         raise ApiError(GrpcCode.INVALID_ARGUMENT, text)
-    return pb.AuthenticateResponse(header=header(reply_header(service.node, age_ms=0)), token=token)
+    return pb.AuthenticateResponse(
+        header=header(reply_header(service.engine, age_ms=0)), token=token
+    )
 
 
 # ---------------------------------------------------------------------- table of calls

@@ -54,7 +54,7 @@ async def compact(
 ) -> pb.CompactionResponse:
     """Discard the history before the revision in the request."""
     await context.catch_up()
-    if request.revision <= context.service.node.state_machine.compacted_revision:
+    if request.revision <= context.service.engine.state_machine.compacted_revision:
         raise error_for_code(kv.KV_COMPACTED)
     arg = kv.kv_compact_args(HEADER, request.revision)
     reply = await context.call(context.service.KV_COMPACT, arg)

@@ -100,7 +100,7 @@ async def _authorise(parts: Sequence[_Part], context: ApiRequestContext) -> None
             await context.catch_up()
             rule_set = service.lease_rights.rule_set(identity)
             rights = service.lease_rights.rights(rule_set, Operation.WRITE)
-            service.node.local_data().state_machine.store.leases.authorise(leases, rights)
+            service.engine.local_data().state_machine.store.leases.authorise(leases, rights)
     except RequestError as error:
         result = kv.kv_txn_result_default(error.code, to_kv_error(error))
         raise error_for_result(result, identity) from None

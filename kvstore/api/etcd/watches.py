@@ -95,9 +95,9 @@ class _Watch(Subscription):
     """One watch of a stream."""
 
     def __init__(
-        self, stream: _WatchStream, request: pb.WatchCreateRequest, node: kv.kv_reply_header
+        self, stream: _WatchStream, request: pb.WatchCreateRequest, state: kv.kv_reply_header
     ) -> None:
-        """Start in the state that `node` describes. Raises `_WatchCancelledError`."""
+        """Start at the revision that `state` has. Raises `_WatchCancelledError`."""
         key, end = request.key or b"\0", request.range_end
         if request.start_revision < 0:
             raise _WatchCancelledError(str(error_for_code(kv.KV_COMPACTED)))
@@ -107,7 +107,7 @@ class _Watch(Subscription):
             keys = key_range(key, end)
         except ApiError as error:
             raise _WatchCancelledError(str(error)) from None
-        super().__init__(keys, (request.start_revision or node.revision + 1) - 1)
+        super().__init__(keys, (request.start_revision or state.revision + 1) - 1)
         self._stream = stream
         self.id = 0
         self.packed_id = b""
@@ -119,7 +119,7 @@ class _Watch(Subscription):
         self.wants_progress = request.progress_notify
         self.is_quiet = True
         """True if the watch has got no events in this `PROGRESS_INTERVAL`."""
-        self.compacted_revision = node.compacted_revision
+        self.compacted_revision = state.compacted_revision
 
     def push(self, batch: EventBatch) -> bool:
         stream = self._stream
@@ -184,7 +184,7 @@ class _WatchStream:
 
     def header(self, revision: int) -> pb.ResponseHeader:
         """Return the header of a response."""
-        response_header = header(reply_header(self._service.node, age_ms=0))
+        response_header = header(reply_header(self._service.engine, age_ms=0))
         response_header.revision = revision
         return response_header
 
@@ -235,7 +235,7 @@ class _WatchStream:
 
     @property
     def _revision(self) -> int:
-        return self._service.node.state_machine.revision
+        return self._service.engine.state_machine.revision
 
     # ------------------------------------------------------------------ requests
 
@@ -270,7 +270,7 @@ class _WatchStream:
     def _create(self, request: pb.WatchCreateRequest) -> None:
         self._context.check_token()
         try:
-            watch = _Watch(self, request, reply_header(self._service.node, age_ms=0))
+            watch = _Watch(self, request, reply_header(self._service.engine, age_ms=0))
             self._authorise(watch)
             self._add(watch, request.watch_id)
         except _WatchCancelledError as error:
@@ -409,7 +409,7 @@ class _WatchStream:
         except RequestError as error:
             if error.code != kv.KV_COMPACTED:
                 raise
-            compacted_revision = self._service.node.state_machine.compacted_revision
+            compacted_revision = self._service.engine.state_machine.compacted_revision
             raise _WatchCancelledError(compact_revision=compacted_revision) from None
         self._authorise(watch)  # the events may be newer than a policy that is not checked yet
         events, revision = first_revisions(batch)

@@ -40,9 +40,9 @@ class NodeMetrics(Collector):
 
     content_type: Final = CONTENT_TYPE_LATEST
 
-    def __init__(self, node: Engine, service: KvService) -> None:
-        """Collect metrics from `node` and `service`. Call the methods only in the event loop."""
-        self._node = node
+    def __init__(self, engine: Engine, service: KvService) -> None:
+        """Collect metrics from `engine` and `service`. Call the methods only in the event loop."""
+        self._engine = engine
         self._service = service
         self._registry = CollectorRegistry()
         self._registry.register(self)
@@ -106,7 +106,7 @@ class NodeMetrics(Collector):
             "6 other cluster, 7 slow disk.",
             labels=("node", "kind"),
         )
-        for alarm in self._node.alarms:
+        for alarm in self._engine.alarms:
             alarms.add_metric((str(alarm.node_id), str(alarm.kind)), 1)
         yield alarms
         reachable = GaugeMetricFamily(
@@ -122,14 +122,14 @@ class NodeMetrics(Collector):
             "Committed entries that the member does not have on disk yet, from the leader only.",
             labels=("node",),
         )
-        node = self._node
-        members = () if node.storage is None else node.members()  # etcd has its own
+        engine = self._engine
+        members = () if engine.storage is None else engine.members()  # etcd has its own
         for member in members:
             reachable.add_metric((str(member.id),), member.reachable)
             voters.add_metric((str(member.id),), member.voter)
         yield reachable
         yield voters
-        if node.is_leader and (commit_index := node.status().commit_index) is not None:
+        if engine.is_leader and (commit_index := engine.status().commit_index) is not None:
             for member in members:
                 lag.add_metric((str(member.id),), max(commit_index - member.match_index, 0))
             yield lag
@@ -144,7 +144,7 @@ class NodeMetrics(Collector):
             yield GaugeMetricFamily(f"kvd_memory_{name}_bytes", description, value=value)
 
     def _log_writes(self) -> Iterator[Metric]:
-        storage = self._node.storage
+        storage = self._engine.storage
         if storage is not None:
             disk = storage.disk_stats()
             writes = HistogramMetricFamily(

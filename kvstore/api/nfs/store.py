@@ -115,7 +115,7 @@ class VolumeStore:
     @property
     def engine(self) -> Engine:
         """The engine that stores the keys. Nodes backed by etcd do not serve files."""
-        return self._service.node
+        return self._service.engine
 
     def _policy_for(self, caller: Caller) -> Policy:
         policy = self._service.policy

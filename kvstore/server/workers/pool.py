@@ -118,11 +118,11 @@ class WorkerPool:
         self._past_totals = _NO_HEARTBEAT  # the totals of workers that have exited
         self._restarts = 0
 
-    async def start(self, node: Engine) -> None:
+    async def start(self, engine: Engine) -> None:
         """Start all workers, and wait until they are ready. Continue without any that time out."""
-        if not self._slots or node.storage is None:
+        if not self._slots or engine.storage is None:
             return
-        self._node, self._storage = node, node.storage
+        self._engine, self._storage = engine, engine.storage
         if self._storage.cache_stats() is None:
             log.warning("no hot keys in shared memory: the workers forward all calls")
         self._supervisors = [asyncio.create_task(self._supervise(slot)) for slot in self._slots]
@@ -178,11 +178,11 @@ class WorkerPool:
         """Send a worker its configuration. Kill the worker if it does not read it."""
         if slot.channel is None or slot.process is None:
             return
-        node, policy = self._node, self._service.policy
+        engine, policy = self._engine, self._service.policy
         slot.segment = self._storage.cache_segment
         configuration = Configure(
-            cluster_id=node.cluster_id,
-            node_id=node.node_id,
+            cluster_id=engine.cluster_id,
+            node_id=engine.node_id,
             segment=slot.segment,
             policy=None if policy.is_open else policy.source,
             tls=self._tls,

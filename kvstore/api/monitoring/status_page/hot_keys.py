@@ -53,8 +53,8 @@ _MAX_AGE: Final = 10.0
 class HottestKeys:
     """The most frequently read keys. A thread measures them while somebody has the page open."""
 
-    def __init__(self, node: Engine, service: KvService) -> None:
-        self._node = node
+    def __init__(self, engine: Engine, service: KvService) -> None:
+        self._engine = engine
         self.service = service
         self._keys: list[HotKey] | None = None
         self._measurement: asyncio.Future[list[HotKey]] | None = None
@@ -62,7 +62,7 @@ class HottestKeys:
 
     async def visible_to(self, request: HttpRequest) -> dict[str, Any]:
         """Return the keys that this viewer may see, or an explanation, for JSON."""
-        storage = self._node.storage
+        storage = self._engine.storage
         if storage is None or not storage.cache_segment:
             return {"keys": None, "why": "This node shares no hot keys."}
         if is_own_user(request):

@@ -79,33 +79,33 @@ def not_serving(reason: str) -> dict[str, Any]:
 class Overview:
     """The statistics of a running node."""
 
-    def __init__(self, node: Engine, service: KvService) -> None:
-        self._node = node
+    def __init__(self, engine: Engine, service: KvService) -> None:
+        self._engine = engine
         self._service = service
-        self._leader = LeaderView(node, service.forwarder)
+        self._leader = LeaderView(engine, service.forwarder)
         self._progress = MemberProgress()
-        self._uses_raft = node.storage is not None  # with etcd, nodes have no roles
+        self._uses_raft = engine.storage is not None  # with etcd, nodes have no roles
 
     async def update(self) -> dict[str, Any]:
         """Return the current statistics. Raises `RequestError` during startup and shutdown."""
-        node, report = self._node, self._service.report
-        members = await self._leader.members() or node.members()
+        engine, report = self._engine, self._service.report
+        members = await self._leader.members() or engine.members()
         leader_page = await self._leader.page()
         lags = self._progress.update(members)
         gauges = {gauge.name: gauge.value for gauge in report.gauges()}
-        cache = None if node.storage is None else node.storage.cache_stats()
-        disk = None if node.storage is None else node.storage.disk_stats()
+        cache = None if engine.storage is None else engine.storage.cache_stats()
+        disk = None if engine.storage is None else engine.storage.disk_stats()
         addresses = {member.node.id: member.node.address for member in report.members()}
-        leader, endpoints = node.leader, node.properties.get("etcd_endpoints", "")
-        role = _ROLES.get(node.status().role, "") if self._uses_raft else ""
+        leader, endpoints = engine.leader, engine.properties.get("etcd_endpoints", "")
+        role = _ROLES.get(engine.status().role, "") if self._uses_raft else ""
         return {
             "version": package_version(),
             "state": "",
-            "engine": node.properties.get("engine", "raft"),
+            "engine": engine.properties.get("engine", "raft"),
             "etcd_endpoints": endpoints.split(",") if endpoints else [],
-            "cluster_id": f"{node.cluster_id:016x}",
-            "node_id": node.node_id,
-            "address": addresses.get(node.node_id, ""),
+            "cluster_id": f"{engine.cluster_id:016x}",
+            "node_id": engine.node_id,
+            "address": addresses.get(engine.node_id, ""),
             "role": role,
             "leader": {
                 "node_id": leader.node,
@@ -125,7 +125,7 @@ class Overview:
                 self._member(member, addresses.get(member.id, member.address), lags, role)
                 for member in members
             ],
-            "problems": [problem._asdict() for problem in problems(node, members, lags, disk)],
+            "problems": [problem._asdict() for problem in problems(engine, members, lags, disk)],
             "cache": None if cache is None else cache._asdict(),
             "workers": None if report.workers is None else report.workers.totals()._asdict(),
         }
@@ -143,9 +143,9 @@ class Overview:
     def _member(
         self, member: MemberView, address: str, lags: Mapping[int, Lag], local_role: str
     ) -> dict[str, Any]:
-        lag, leader = lags.get(member.id), self._node.leader
+        lag, leader = lags.get(member.id), self._engine.leader
         role = local_role
-        if self._uses_raft and member.id != self._node.node_id:
+        if self._uses_raft and member.id != self._engine.node_id:
             is_leader = leader is not None and leader.node == member.id
             role = "leader" if is_leader else "follower" if member.voter else "learner"
         return {
@@ -174,8 +174,8 @@ def _milliseconds(seconds: float | None) -> float | None:
 class LeaderView:
     """Data from the leader. It is empty if the leader does not reply, or is this node."""
 
-    def __init__(self, node: Engine, forwarder: LeaderForwarder | None) -> None:
-        self._node = node
+    def __init__(self, engine: Engine, forwarder: LeaderForwarder | None) -> None:
+        self._engine = engine
         self._forwarder = forwarder
         self._page = ""
         self._last_request: tuple[int, float] = (0, 0.0)
@@ -195,7 +195,7 @@ class LeaderView:
 
     async def page(self) -> str:
         """Return the address of the leader's page, or "" if other hosts cannot reach one."""
-        leader = self._node.leader
+        leader = self._engine.leader
         if leader is None:
             return ""
         node_id, request_time = self._last_request
@@ -210,7 +210,7 @@ class LeaderView:
 
     async def _call(self, spec: ProcedureSpec, arg: Any) -> Any:
         """Call the leader. Return the result, or None if there is no reply."""
-        if self._forwarder is None or self._node.is_leader:
+        if self._forwarder is None or self._engine.is_leader:
             return None
         try:
             return (await self._forwarder.query_leader(spec, arg, LEADER_TIMEOUT)).result
@@ -300,18 +300,18 @@ class Problem(NamedTuple):
 
 
 def problems(
-    node: Engine, members: Sequence[MemberView], lags: Mapping[int, Lag], disk: DiskStats | None
+    engine: Engine, members: Sequence[MemberView], lags: Mapping[int, Lag], disk: DiskStats | None
 ) -> Iterator[Problem]:
     """Yield the problems of a node and its cluster, the most severe first."""
     has_voters = any(member.voter for member in members)  # false with etcd
-    if node.leader is None:
+    if engine.leader is None:
         message = "There is no leader, so the cluster accepts no changes."
         if not has_voters:
             message = "etcd has no quorum, or does not reply: changes and most reads fail."
         elif spare_voters(members) < 0 and not any(member.is_rejected for member in members):
             message += " Start the members that cannot be reached: a majority must run."
         yield Problem("error", "no_leader", node_id=None, message=message)
-    for alarm in node.alarms:
+    for alarm in engine.alarms:
         kind, advice = _ADVICE.get(alarm.kind, (f"alarm_{alarm.kind}", ""))
         message = f"{alarm.message}. {advice}".rstrip()
         yield Problem("error", kind, alarm.node_id or None, message)
@@ -326,7 +326,7 @@ def problems(
             f"Only {disk.free_bytes >> 20} MiB are free on the disk of this node. With less than "
             f"{disk.reserve_bytes >> 20} MiB, it rejects changes."
         )
-        yield Problem("warning", "little_space", node.node_id, message)
+        yield Problem("warning", "little_space", engine.node_id, message)
     for member in members:
         if has_voters and not member.voter:
             message = (

@@ -39,10 +39,10 @@ class StatusPages:
         self._updated_at = 0.0
         self._update_lock = asyncio.Lock()
 
-    def attach_node(self, node: Engine, service: KvService) -> None:
-        """Start showing the statistics of `node`, which is now serving."""
-        self._overview = Overview(node, service)
-        self._hot_keys = HottestKeys(node, service)
+    def attach_engine(self, engine: Engine, service: KvService) -> None:
+        """Start showing the statistics of `engine`, which is now serving."""
+        self._overview = Overview(engine, service)
+        self._hot_keys = HottestKeys(engine, service)
 
     async def page(self, _: HttpRequest) -> HttpResponse:
         """Return the page, which is the same for all viewers."""

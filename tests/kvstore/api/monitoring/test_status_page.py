@@ -60,7 +60,7 @@ async def serving(
     if node is not None:
         health.set_serving(node)
         service = KvService(node)
-        pages.attach_node(node, service)
+        pages.attach_engine(node, service)
         node.result = PutDone(7, None)
         for key in BOTH_KEYS:
             await call_service(service, "KV_PUT", put=put_op(key.encode()))
