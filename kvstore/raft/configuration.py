@@ -190,33 +190,33 @@ class _Draft:
         self.members = set(base.members)
         self.new_members: set[int] = set()
 
-    def add_voter(self, node: int) -> None:
-        self._add_member(node)
-        self.incoming.add(node)
-        self.learners.discard(node)
-        self.learners_next.discard(node)
+    def add_voter(self, node_id: int) -> None:
+        self._add_member(node_id)
+        self.incoming.add(node_id)
+        self.learners.discard(node_id)
+        self.learners_next.discard(node_id)
 
-    def add_learner(self, node: int) -> None:
-        self._add_member(node)
-        self.incoming.discard(node)
-        if node in self.outgoing:
+    def add_learner(self, node_id: int) -> None:
+        self._add_member(node_id)
+        self.incoming.discard(node_id)
+        if node_id in self.outgoing:
             # It still votes in the outgoing set, and cannot be a voter and a learner at once.
-            self.learners_next.add(node)
+            self.learners_next.add(node_id)
         else:
-            self.learners.add(node)
+            self.learners.add(node_id)
 
-    def remove(self, node: int) -> None:
-        self.incoming.discard(node)
-        self.learners.discard(node)
-        self.learners_next.discard(node)
-        if node not in self.outgoing:
-            self.members.discard(node)
-            self.new_members.discard(node)
+    def remove(self, node_id: int) -> None:
+        self.incoming.discard(node_id)
+        self.learners.discard(node_id)
+        self.learners_next.discard(node_id)
+        if node_id not in self.outgoing:
+            self.members.discard(node_id)
+            self.new_members.discard(node_id)
 
-    def _add_member(self, node: int) -> None:
-        if node not in self.members:
-            self.members.add(node)
-            self.new_members.add(node)
+    def _add_member(self, node_id: int) -> None:
+        if node_id not in self.members:
+            self.members.add(node_id)
+            self.new_members.add(node_id)
 
 
 def _apply(

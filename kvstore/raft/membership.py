@@ -82,7 +82,7 @@ def switch_configuration(r: RaftState, change: ConfigurationChange) -> raft.conf
     configuration = change.configuration
     r.trace(trace.ConfigurationSwitched(configuration))
     state = configuration.conf_state()
-    local_progress = r.tracker.progress.get(r.node)
+    local_progress = r.tracker.progress.get(r.node_id)
     if r.role is not Role.LEADER:
         if (local_progress is None or local_progress.learner) and r.role is not Role.FOLLOWER:
             # This candidate is no longer a voter. It can learn that from a rejection, if
@@ -97,9 +97,9 @@ def switch_configuration(r: RaftState, change: ConfigurationChange) -> raft.conf
     # A smaller quorum may commit more entries.
     if not commit_by_quorum(r):
         # Send to new members now instead of waiting for the next heartbeat.
-        for node, progress in r.tracker.progress.items():
-            if node != r.node:
-                send_append(r, node, progress, even_empty=False)
+        for node_id, progress in r.tracker.progress.items():
+            if node_id != r.node_id:
+                send_append(r, node_id, progress, even_empty=False)
     if r.transferee not in configuration.voters:
         r.transferee = NOBODY
     return state

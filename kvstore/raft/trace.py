@@ -181,10 +181,10 @@ class DropReason(Enum):
 
 
 class ProposalDropped(TraceEvent, frozen=True):
-    """A proposal was dropped; `node` is the leader or the target of a leadership transfer."""
+    """A proposal was dropped; `node_id` is the leader or the target of a leadership transfer."""
 
     reason: DropReason
-    node: int
+    node_id: int
     term: int
 
 

@@ -253,7 +253,7 @@ def _write_directory(
 
 
 class RecoverySource(NamedTuple):
-    """The data directory of a stopped node, or a backup file (in which case `node` is 0).
+    """The data directory of a stopped node, or a backup file (in which case `node_id` is 0).
 
     `last_term` and `last_index` are those of the last entry. `directory_ids` has the identity of
     the directory or, for a backup, of all members' directories.
@@ -265,7 +265,7 @@ class RecoverySource(NamedTuple):
 
     directory: Path
     cluster_id: int
-    node: int
+    node_id: int
     directory_ids: frozenset[bytes]
     snapshot: Callable[[], Iterator[bytes]] | None
     logs: Sequence[LogReader]
@@ -351,7 +351,7 @@ def _read_directory(directory: Path, locks: ExitStack) -> RecoverySource:
     return RecoverySource(
         directory=directory,
         cluster_id=identity.cluster_id,
-        node=identity.node_id,
+        node_id=identity.node_id,
         directory_ids=directory_ids,
         snapshot=pieces,
         logs=logs,
@@ -417,7 +417,7 @@ def _read_backup(path: Path) -> RecoverySource:
     return RecoverySource(
         directory=path,
         cluster_id=0,
-        node=0,
+        node_id=0,
         directory_ids=directory_ids,
         snapshot=partial(load, path),
         logs=(),

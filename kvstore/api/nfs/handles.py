@@ -121,7 +121,7 @@ class Handles:
                 start, prefix_end(start), limit=1, want=kv.KV_WANT_ITEMS
             )
             if marks.items:  # the file has no key yet, but its mark contains the path
-                _node, _revision, marked_path = marks.items[0].value.split(b" ", 2)
+                _node_id, _revision, marked_path = marks.items[0].value.split(b" ", 2)
                 return marked_path
             start, has_more, matching_path = prefix, True, None
             while has_more:

@@ -325,7 +325,7 @@ class WriteBackCache:
         pending_marks = [
             item
             for item in marks.items
-            if _read_mark(item).node
+            if _read_mark(item).node_id
             and new_fileid in {None, _new_file_attributes(path, item.mod_revision).identity}
         ]
         for item in pending_marks:
@@ -347,7 +347,7 @@ class WriteBackCache:
             revision = await self._store.change(
                 caller,
                 *file_operations,
-                put(mark.key, _Mark(node=0, revision=0, path=path).pack()),
+                put(mark.key, _Mark(node_id=0, revision=0, path=path).pack()),
                 compares=[mark_check, compare(single_key_range(path), stored_revision)],
             )
         except RequestError as error:
@@ -357,7 +357,7 @@ class WriteBackCache:
         if revision:
             return
         # Another client has changed the file, so only update the mark.
-        finished_mark = _Mark(node=0, revision=mark.mod_revision, path=path)
+        finished_mark = _Mark(node_id=0, revision=mark.mod_revision, path=path)
         operations, compares = [put(mark.key, finished_mark.pack())], [mark_check]
         item, record = await self._store.get_all(path, attributes.record_key(path))
         if item and not stored_revision:  # another client has created the same file
@@ -426,11 +426,11 @@ class WriteBackCache:
         """
         keys = _mark_key(caller, path), path, attributes.record_key(path)
         mark, item, record = await self._store.get_all(*keys)
-        node, revision, _ = _read_mark(mark) if mark else _Mark(node=0, revision=0, path=path)
+        node_id, revision, _ = _read_mark(mark) if mark else _Mark(node_id=0, revision=0, path=path)
         if item is not None:
             value, stored_revision = item.value, item.mod_revision
             file_attributes = attributes.read(path, item.create_revision, record)
-        elif mark is not None and node:
+        elif mark is not None and node_id:
             value, stored_revision, file_attributes = (
                 b"",
                 0,
@@ -441,8 +441,8 @@ class WriteBackCache:
         if mark is None:
             return bytearray(value), stored_revision, 0, file_attributes, False
         # If another client has changed the file, a finished mark has the original mark's revision.
-        is_empty = seen_revision <= (mark.mod_revision if node or not revision else revision)
-        if item is not None and not node and item.create_revision > mark.mod_revision:
+        is_empty = seen_revision <= (mark.mod_revision if node_id or not revision else revision)
+        if item is not None and not node_id and item.create_revision > mark.mod_revision:
             is_empty = False  # the mark refers to an earlier file at this path
         return (
             bytearray(b"" if is_empty else value),
@@ -571,7 +571,7 @@ class WriteBackCache:
             outdated, self._outdated = self._outdated, set()
             try:
                 marks = await self._store.get_all(*outdated)
-                finished_marks = [mark for mark in marks if mark and not _read_mark(mark).node]
+                finished_marks = [mark for mark in marks if mark and not _read_mark(mark).node_id]
                 await self._store.discard(finished_marks)
             except RequestError:
                 self._outdated |= outdated
@@ -609,9 +609,9 @@ class WriteBackCache:
         old_marks = []
         for item in page.items:
             if item.mod_revision not in draft_marks:
-                node = _read_mark(item).node
+                node_id = _read_mark(item).node_id
                 is_old = self._store.age_of(item) > _MARK_TIMEOUT
-                if node and (is_old or node not in running_nodes):
+                if node_id and (is_old or node_id not in running_nodes):
                     await self._finish(_INTERNAL_CALL, item)
                 elif is_old:
                     old_marks.append(item)
@@ -636,7 +636,7 @@ class _Mark(NamedTuple):
     another client had changed the file, otherwise 0.
     """
 
-    node: int
+    node_id: int
     revision: int
     path: bytes
 
@@ -645,5 +645,5 @@ class _Mark(NamedTuple):
 
 
 def _read_mark(mark: kv.kv_item) -> _Mark:
-    node, revision, path = mark.value.split(b" ", 2)
-    return _Mark(int(node), int(revision), path)
+    node_id, revision, path = mark.value.split(b" ", 2)
+    return _Mark(int(node_id), int(revision), path)

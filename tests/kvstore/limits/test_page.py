@@ -20,7 +20,7 @@ from rpcgen_py.runtime.transport.limits import Limits
 from rpcgen_py.runtime.transport.sockets import MIN_PROGRESS
 from tests.kvstore.limits.page import ROWS, SECTION, documented, numbers_in
 
-CONFIG, OPTIONS = NodeConfig(node_id=1, data_dir=Path()), ReplicaOptions(node=1)
+CONFIG, OPTIONS = NodeConfig(node_id=1, data_dir=Path()), ReplicaOptions(node_id=1)
 
 LIMITS: dict[str, tuple[object, ...]] = {
     "a key": ("test_oversized_field_gets_garbage_args", kv.KV_KEY_MAX),

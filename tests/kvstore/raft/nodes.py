@@ -76,7 +76,7 @@ class Node:
 
     @property
     def id(self) -> int:
-        return self.options.node
+        return self.options.node_id
 
     def write(
         self,
@@ -129,7 +129,7 @@ def set_option(fields: dict[str, object], key: str, value: str) -> None:
             raise ValueError(f'invalid read-only option "{value}"')
         fields[name] = ReadOnly(value)
     elif key not in {"voters", "learners", "content"}:
-        default = getattr(RaftOptions(node=1, election_ticks=3, heartbeat_ticks=1), name, None)
+        default = getattr(RaftOptions(node_id=1, election_ticks=3, heartbeat_ticks=1), name, None)
         if default is None:
             raise ValueError(f"unknown option {key}")
         fields[name] = parse_flag(value) if isinstance(default, bool) else int(value)

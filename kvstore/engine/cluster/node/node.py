@@ -140,7 +140,7 @@ class Node(Reader):
         max_entry_bytes = recovered.wal.max_entry_data
         replica = Replica(
             ReplicaOptions(
-                node=config.node_id,
+                node_id=config.node_id,
                 directory_id=directory_id,
                 tick_ns=int(config.tick * 1e9),
                 max_batch_bytes=min(max_entry_bytes, config.max_batch_bytes),
@@ -174,7 +174,7 @@ class Node(Reader):
         self.watch_policy = replica.watch_policy
         self.maintenance = Maintenance(
             MaintenanceOptions(
-                node=config.node_id,
+                node_id=config.node_id,
                 retention=Retention(config.kept_revisions, config.kept_bytes, config.kept_seconds),
                 hash_check_ns=int(config.audit_interval * 1e9),
             ),
@@ -323,9 +323,9 @@ class Node(Reader):
             return alarms
         raised = {alarm.node_id for alarm in alarms if alarm.kind == kv.KV_ALARM_STRANGER}
         return alarms + tuple(
-            kv.kv_alarm(kv.KV_ALARM_STRANGER, node, message)
-            for node, message in self._others.cluster_id_mismatches().items()
-            if node not in raised
+            kv.kv_alarm(kv.KV_ALARM_STRANGER, node_id, message)
+            for node_id, message in self._others.cluster_id_mismatches().items()
+            if node_id not in raised
         )
 
     def local_data(self) -> Self:

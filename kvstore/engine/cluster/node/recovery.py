@@ -339,14 +339,18 @@ class Replay:
     """
 
     def __init__(
-        self, state_machine: StateMachine, release: SoftwareRelease, node: int, kept_segments: int
+        self,
+        state_machine: StateMachine,
+        release: SoftwareRelease,
+        node_id: int,
+        kept_segments: int,
     ) -> None:
         """Prepare to apply entries to `state_machine`."""
         self.log_size = 0
         """Size in bytes of the entries that were applied."""
         self._state_machine = state_machine
         self._release = release
-        self._node = node
+        self._node_id = node_id
         self._last_indices = deque([0] * (kept_segments + 1), maxlen=kept_segments + 1)
         """The last indices of the newest segments, and of the segment before them."""
         self._is_member = True
@@ -362,7 +366,7 @@ class Replay:
             if not self._is_member:
                 break
             try:
-                self._is_member = _apply(state_machine, entry, self._release, self._node)
+                self._is_member = _apply(state_machine, entry, self._release, self._node_id)
             except (UnknownCommandError, XdrError) as error:
                 raise unknown_format_error(
                     f"entry {entry.index} cannot be applied", error
@@ -375,7 +379,7 @@ class Replay:
 
 
 def _apply(
-    state_machine: StateMachine, entry: raft.entry, release: SoftwareRelease, node: int
+    state_machine: StateMachine, entry: raft.entry, release: SoftwareRelease, node_id: int
 ) -> bool:
     """Apply a committed entry.
 
@@ -389,7 +393,7 @@ def _apply(
         raise UnknownCommandError(f"it is of type {entry.type}")
     old_members = state_machine.conf_state
     new_members = apply_conf_change(from_conf_state(old_members), change).configuration.conf_state()
-    if node in members_of(old_members) - members_of(new_members):
+    if node_id in members_of(old_members) - members_of(new_members):
         return False
     state_machine.apply_members(entry, new_members, change)
     return True

@@ -40,7 +40,7 @@ class LocalStatus(NamedTuple):
 def status_of(replica: Replica, log_bytes: int, uptime: float) -> LocalStatus:
     """Return the status of a replica's node."""
     raft_status, state_machine = replica.raft.status(), replica.state_machine
-    is_learner = raft_status.node in state_machine.conf_state.learners
+    is_learner = raft_status.node_id in state_machine.conf_state.learners
     return LocalStatus(
         role=kv.KV_LEARNER if is_learner else _ROLES[raft_status.role],
         term=raft_status.term,

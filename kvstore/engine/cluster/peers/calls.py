@@ -41,14 +41,14 @@ _REPLY_MARGIN: Final = 0.05
 
 
 class MemberCalls:
-    """Calls from `node` to other members. `channel` returns a member's channel for bulk data.
+    """Calls from `node_id` to other members. `channel` returns a member's channel for bulk data.
 
     Each `callback` gets the reply in a later iteration of the event loop, or None if there was
     none. Implements `ChunkPort`.
     """
 
-    def __init__(self, node: int, channel: Callable[[int], MemberChannel | None]) -> None:
-        self._node = node
+    def __init__(self, node_id: int, channel: Callable[[int], MemberChannel | None]) -> None:
+        self._node_id = node_id
         self._channel = channel
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -60,7 +60,7 @@ class MemberCalls:
     ) -> None:
         """Send a chunk of a snapshot, after all earlier chunks."""
         arguments = raft.snapshot_chunk(
-            from_=self._node,
+            from_=self._node_id,
             announced=chunk.announced,
             snapshot_id=chunk.snapshot_id,
             offset=chunk.offset,
@@ -180,13 +180,15 @@ def _forwarded_call(
 
 
 def _pass_results(
-    node: int, callback: Callable[[bytes | RpcError], None], call: PendingCall[raft.forwarded_reply]
+    node_id: int,
+    callback: Callable[[bytes | RpcError], None],
+    call: PendingCall[raft.forwarded_reply],
 ) -> None:
     if call.error is not None:
         callback(call.error)
     else:
-        callback(call.result.results if call.result.taken else _not_taken_error(node))
+        callback(call.result.results if call.result.taken else _not_taken_error(node_id))
 
 
-def _not_taken_error(node: int) -> NotSentError:
-    return NotSentError(f"node {node} does not accept calls now")
+def _not_taken_error(node_id: int) -> NotSentError:
+    return NotSentError(f"node {node_id} does not accept calls now")

@@ -100,15 +100,15 @@ class PeerConnection:
         return connection
 
     async def handshake(
-        self, rules: HandshakeRules, node: int, seconds: float, *, has_quorum: bool = False
+        self, rules: HandshakeRules, node_id: int, seconds: float, *, has_quorum: bool = False
     ) -> raft.hello_answer:
         """Perform the handshake, and return the other node's reply.
 
-        `node` is the expected node id, 0 for any. `has_quorum` tells the other node that a majority
+        `node_id` is the expected id, 0 for any. `has_quorum` tells the other node that a majority
         of this node's cluster follows a leader. Raises `HandshakeError`, `RpcError`, `XdrError`.
         """
         local_hello = rules.hello(has_quorum=has_quorum)
-        initiator = Initiator(self._key, local_hello, node=node)
+        initiator = Initiator(self._key, local_hello, node_id=node_id)
         try:
             reply = await self.call(PROCEDURES["RAFT_HELLO"], local_hello, seconds)
         except AuthError:

@@ -85,9 +85,9 @@ class _Discovery:
         self._tasks: list[asyncio.Task[None]] = []
         self._configured_peers = peers
         self._queried_addresses: set[str] = set()
-        for address, node in peers.items():
-            self._statuses[address] = PeerStatus(node=node)
-            self._start_query(address, node)
+        for address, node_id in peers.items():
+            self._statuses[address] = PeerStatus(node_id=node_id)
+            self._start_query(address, node_id)
         self._update_decision()
 
     async def stop(self) -> None:
@@ -95,34 +95,34 @@ class _Discovery:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _start_query(self, address: str, node: int) -> None:
+    def _start_query(self, address: str, node_id: int) -> None:
         self._queried_addresses.add(address)
         self._tasks.append(
-            asyncio.get_running_loop().create_task(self._query_repeatedly(address, node))
+            asyncio.get_running_loop().create_task(self._query_repeatedly(address, node_id))
         )
 
-    async def _query_repeatedly(self, address: str, node: int) -> None:
+    async def _query_repeatedly(self, address: str, node_id: int) -> None:
         while True:
             try:
-                await self._query_once(address, node)
+                await self._query_once(address, node_id)
             except (OSError, ValueError, RpcError, XdrError, HandshakeError) as error:
                 problem = error.reason if isinstance(error, RpcError) else str(error)
                 if isinstance(error, ClusterKeyMismatchError):
                     problem = f"cannot be trusted: {problem}"
                 # The earlier reply may be outdated.
-                self._update_status(address, PeerStatus(problem=problem, node=node))
+                self._update_status(address, PeerStatus(problem=problem, node_id=node_id))
             await asyncio.sleep(self._retry_interval)
 
-    async def _query_once(self, address: str, node: int) -> None:
+    async def _query_once(self, address: str, node_id: int) -> None:
         connection = await PeerConnection.open(
             parse_address(address), self._credentials, STEP_TIMEOUT
         )
         try:
             while True:
                 # Accept any node here: `decide` checks it, and can explain a problem.
-                reply = await connection.handshake(self._rules, node=0, seconds=STEP_TIMEOUT)
+                reply = await connection.handshake(self._rules, node_id=0, seconds=STEP_TIMEOUT)
                 peer_reply = PeerReply(reply.code, reply.message, reply.hello)
-                self._update_status(address, PeerStatus(peer_reply, problem="", node=node))
+                self._update_status(address, PeerStatus(peer_reply, problem="", node_id=node_id))
                 await asyncio.sleep(self._retry_interval)
         finally:
             await connection.close()
@@ -142,7 +142,7 @@ class _Discovery:
         """Send hellos to the members of an existing cluster, whose leader can admit this node."""
         for address in addresses:
             if address and address not in self._queried_addresses:
-                self._start_query(address, node=0)
+                self._start_query(address, node_id=0)
 
     def _update_decision(self) -> None:
         if self.decided.done():
@@ -172,11 +172,11 @@ class PeerReply(NamedTuple):
 
 
 class PeerStatus(NamedTuple):
-    """The state of one address: a `reply` or a `problem`. `node` is the expected node id, or 0."""
+    """The state of one address: a `reply` or a `problem`. `node_id` is the expected id, or 0."""
 
     reply: PeerReply | None = None
     problem: str = "no reply yet"
-    node: int = 0
+    node_id: int = 0
 
 
 class KeepWaiting(NamedTuple):
@@ -240,10 +240,11 @@ def decide(rules: HandshakeRules, statuses: Mapping[str, PeerStatus]) -> Decisio
             continue
         elif reply.code in _FATAL_CODES:
             return AbortStart(f"{address}: {reply.message}")
-        elif status.node not in {0, reply.hello.node} and not reply.hello.cluster_id:
+        elif status.node_id not in {0, reply.hello.node} and not reply.hello.cluster_id:
             # In an existing cluster, a new member may have replaced the one that --peers names.
             return AbortStart(
-                f"{address} is node {reply.hello.node}, but --peers says it is node {status.node}"
+                f"{address} is node {reply.hello.node}, "
+                f"but --peers says it is node {status.node_id}"
             )
         elif reply.hello.node in replies and _member_info(
             replies[reply.hello.node].hello
@@ -293,25 +294,25 @@ def _form_new_cluster(
 ) -> Decision:
     """Return the decision if no cluster exists yet: form one, or keep waiting."""
     infos = {rules.local_info.node: rules.local_info}
-    infos.update((node, _member_info(reply.hello)) for node, reply in replies.items())
-    members = tuple(infos[node] for node in sorted(infos))
+    infos.update((node_id, _member_info(reply.hello)) for node_id, reply in replies.items())
+    members = tuple(infos[node_id] for node_id in sorted(infos))
     expected = len(members) + len(missing_nodes)
     reasons = [f"{address}: {status.problem}" for address, status in missing_nodes.items()]
     if expected > raft.MEMBERS_MAX:
         return AbortStart(
             f"--peers names {expected} nodes; a cluster has {raft.MEMBERS_MAX} at most"
         )
-    for node, reply in replies.items():
+    for node_id, reply in replies.items():
         hello = reply.hello
         if (hello.initial_members, hello.expected) != (members, expected):
             names = ", ".join(str(member.node) for member in hello.initial_members)
             reasons.append(
-                f"{reply.address}: node {node} has found {len(hello.initial_members)} of "
+                f"{reply.address}: node {node_id} has found {len(hello.initial_members)} of "
                 f"{hello.expected} nodes ({names})"
             )
         if hello.initial_policy != rules.initial_policy:
             reasons.append(
-                f"{reply.address}: node {node} has another --initial-policy; give all nodes "
+                f"{reply.address}: node {node_id} has another --initial-policy; give all nodes "
                 "of a new cluster the same file"
             )
     if reasons:
@@ -379,10 +380,10 @@ class SeedSearch:
 
         Stop if the address belongs to this node itself.
         """
-        node = 0  # not found yet
-        while node != self._rules.local_info.node:
-            if not self._is_connected(node):
-                node = await self._query_address(address)
+        node_id = 0  # not found yet
+        while node_id != self._rules.local_info.node:
+            if not self._is_connected(node_id):
+                node_id = await self._query_address(address)
             await asyncio.sleep(_SEED_RETRY_INTERVAL)
 
     async def _query_address(self, address: str) -> int:
@@ -391,7 +392,7 @@ class SeedSearch:
             server_address = parse_address(address)
             connection = await PeerConnection.open(server_address, self._credentials, STEP_TIMEOUT)
             try:
-                reply = await connection.handshake(self._rules, node=0, seconds=STEP_TIMEOUT)
+                reply = await connection.handshake(self._rules, node_id=0, seconds=STEP_TIMEOUT)
             finally:
                 await connection.close()
         except (OSError, RpcError, XdrError, HandshakeError):

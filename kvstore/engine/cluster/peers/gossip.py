@@ -132,20 +132,20 @@ class MemberGossip:
         The one at the address in the log has precedence over others, and a running one over a new
         one.
         """
-        node = hello.node
-        member = self._rules.members.get(node)
+        node_id = hello.node
+        member = self._rules.members.get(node_id)
         log_address = "" if member is None else member.address
         is_log_address = log_address in {"", hello.address}
-        accepted = self._accepted.get(node)
+        accepted = self._accepted.get(node_id)
         # The accepted incarnation loses only if the new one alone is at the address in the log.
         if (
             accepted is not None
             and accepted.incarnation != hello.incarnation
             and (not is_log_address or log_address in {"", accepted.address})
-            and await self._is_running(node, accepted.incarnation)
+            and await self._is_running(node_id, accepted.incarnation)
         ):
             return accepted.address
-        reports = self._recent_reports(node, _DISCONNECT_NS)
+        reports = self._recent_reports(node_id, _DISCONNECT_NS)
         # The incarnation is 0 in the reports of nodes that are not connected to this member.
         if not is_log_address and any(
             report.incarnation not in {0, hello.incarnation} for report in reports
@@ -153,9 +153,9 @@ class MemberGossip:
             return log_address
         return ""
 
-    async def _is_running(self, node: int, incarnation: int) -> bool:
+    async def _is_running(self, node_id: int, incarnation: int) -> bool:
         """Return False if this incarnation has exited. A frozen process counts as running."""
-        connected_incarnation, connection = self._get_connection(node) or (0, None)
+        connected_incarnation, connection = self._get_connection(node_id) or (0, None)
         if connection is None or connected_incarnation != incarnation:
             return False
         with suppress(RpcError, XdrError):
@@ -167,23 +167,23 @@ class MemberGossip:
     def duplicate_members(self) -> dict[int, str]:
         """Return a message for each member whose data directory has a copy in use."""
         messages = {}
-        for node in self._rules.members:
+        for node_id in self._rules.members:
             # A report's `copy` is the address of a running copy that its sender rejects, or "".
-            reports = self._recent_reports(node, _RECENT_NS)
-            address = self._copy_address(node) or next(
+            reports = self._recent_reports(node_id, _RECENT_NS)
+            address = self._copy_address(node_id) or next(
                 (report.copy for report in reports if report.copy), ""
             )
             if address:
-                messages[node] = (
-                    f"node {node}: another process, at {address}, has a copy of its data "
+                messages[node_id] = (
+                    f"node {node_id}: another process, at {address}, has a copy of its data "
                     "directory; stop that process, and keep the copy until you know that no data "
                     "is missing"
                 )
         return messages
 
-    def _copy_address(self, node: int) -> str:
+    def _copy_address(self, node_id: int) -> str:
         """Return the address of a running copy that this node rejects, or ""."""
-        rejection = self._rejected.get(node)
+        rejection = self._rejected.get(node_id)
         if rejection is None or rejection.last_attempt - rejection.first_attempt < _DISCONNECT_NS:
             return ""
         return rejection.address if self._clock() - rejection.last_attempt < _RECENT_NS else ""
@@ -199,36 +199,36 @@ class MemberGossip:
 
     def report(self) -> raft.gossip:
         """Return this node's report about all members."""
-        return raft.gossip([self._member_gossip(node) for node in self._rules.members])
+        return raft.gossip([self._member_gossip(node_id) for node_id in self._rules.members])
 
-    def _member_gossip(self, node: int) -> raft.member_gossip:
-        if node == self._rules.local_info.node:
+    def _member_gossip(self, node_id: int) -> raft.member_gossip:
+        if node_id == self._rules.local_info.node:
             incarnation = self._rules.incarnation
             term, index = self._node.persisted_position()
         else:
-            incarnation, _ = self._get_connection(node) or (0, None)
-            term, index = self._persisted_positions.get(node, (0, 0))
-        return raft.member_gossip(node, incarnation, term, index, self._copy_address(node))
+            incarnation, _ = self._get_connection(node_id) or (0, None)
+            term, index = self._persisted_positions.get(node_id, (0, 0))
+        return raft.member_gossip(node_id, incarnation, term, index, self._copy_address(node_id))
 
     def merge(self, sender: int, gossip: raft.gossip) -> None:
         """Process the report of another member. Stop this node if its disk has lost data."""
         members = {member.node: member for member in gossip.members}
         self._reports[sender] = _Report(self._clock(), members)
-        for node, member in members.items():
-            if node == self._rules.local_info.node:
+        for node_id, member in members.items():
+            if node_id == self._rules.local_info.node:
                 self._node.replica.check_log(member.term, member.index)
-            elif node in self._rules.members:
-                term, index = self._persisted_positions.get(node, (0, 0))
+            elif node_id in self._rules.members:
+                term, index = self._persisted_positions.get(node_id, (0, 0))
                 if member.index >= index:  # otherwise, the report may be about an old copy
-                    self._persisted_positions[node] = max(term, member.term), member.index
+                    self._persisted_positions[node_id] = max(term, member.term), member.index
 
     def commit_index(self) -> int:
         """Return the newest committed entry that another member has had on its disk."""
         return max((index for _, index in self._persisted_positions.values()), default=0)
 
-    def _recent_reports(self, node: int, age: int) -> Iterator[raft.member_gossip]:
-        """Yield the other members' reports about `node` from the last `age` nanoseconds."""
+    def _recent_reports(self, node_id: int, age: int) -> Iterator[raft.member_gossip]:
+        """Yield the other members' reports about `node_id` from the last `age` nanoseconds."""
         oldest = self._clock() - age
         for sender, report in self._reports.items():
-            if sender != node and report.received_at > oldest and node in report.members:
-                yield report.members[node]
+            if sender != node_id and report.received_at > oldest and node_id in report.members:
+                yield report.members[node_id]

@@ -57,14 +57,14 @@ def _pack_int(code: int) -> bytes:
 
 
 class Initiator:
-    """The calling side of one connection. `node` is the expected node id, 0 for any."""
+    """The calling side of one connection. `node_id` is the expected id, 0 for any."""
 
-    def __init__(self, key: bytes, local_hello: hello, *, node: int = 0) -> None:
+    def __init__(self, key: bytes, local_hello: hello, *, node_id: int = 0) -> None:
         """Start with `local_hello`, whose nonce must be fresh."""
         self._key = key
         self._local_hello = local_hello.to_xdr()
         self._cluster_id = local_hello.cluster_id
-        self._node = node
+        self._node_id = node_id
         self._peer_hello: hello | None = None
 
     def verify_responder(self, reply: hello_answer) -> hello_proof:
@@ -78,8 +78,8 @@ class Initiator:
             raise ClusterKeyMismatchError(KEY_MISMATCH)
         # Carry on with a node of another cluster, so it learns that it is using a member's address.
         is_other_cluster = reply.hello.cluster_id not in {0, self._cluster_id}
-        if self._node and reply.hello.node != self._node and not is_other_cluster:
-            raise NodeMismatchError(f"it is node {reply.hello.node}, not node {self._node}")
+        if self._node_id and reply.hello.node != self._node_id and not is_other_cluster:
+            raise NodeMismatchError(f"it is node {reply.hello.node}, not node {self._node_id}")
         self._peer_hello = reply.hello
         return raft.hello_proof(_mac(self._key, _CALLER_LABEL, self._local_hello, peer_hello))
 
@@ -257,13 +257,13 @@ class HandshakeRules:
         """The members that this node knows; empty before it belongs to a cluster."""
         return self._get_members()
 
-    def is_removed(self, node: int) -> bool:
-        """Return True if `node` is no longer a member.
+    def is_removed(self, node_id: int) -> bool:
+        """Return True if `node_id` is no longer a member.
 
         Ids are never reused. A node whose id is higher than all ids in the applied log may have
         joined since. So a node that is behind keeps its connections to newer members.
         """
-        return node <= self._get_highest_id() and node not in self.members
+        return node_id <= self._get_highest_id() and node_id not in self.members
 
     def hello(self, *, has_quorum: bool = False) -> raft.hello:
         """Return this node's hello, with a new nonce.
@@ -275,7 +275,7 @@ class HandshakeRules:
         history = self._get_history()
         if self.cluster_id:
             members = self.members
-            initial_members = tuple(members[node] for node in sorted(members))
+            initial_members = tuple(members[node_id] for node_id in sorted(members))
         return raft.hello(
             cluster_id=self.cluster_id,
             node=info.node,

@@ -52,10 +52,10 @@ class ChannelContext(NamedTuple):
 class MemberLink:
     """The two channels to a member: for Raft messages, and for everything else."""
 
-    def __init__(self, context: ChannelContext, node: int) -> None:
+    def __init__(self, context: ChannelContext, node_id: int) -> None:
         """Start to connect."""
-        self.raft_channel = MemberChannel(context, node)
-        self.bulk_channel = MemberChannel(context, node)
+        self.raft_channel = MemberChannel(context, node_id)
+        self.bulk_channel = MemberChannel(context, node_id)
 
     @property
     def problem(self) -> str:
@@ -107,7 +107,7 @@ class MemberChannel:
     other node's last hello. An *incarnation* is one run of a node's process.
     """
 
-    def __init__(self, context: ChannelContext, node: int) -> None:
+    def __init__(self, context: ChannelContext, node_id: int) -> None:
         """Start to connect."""
         self.connection: PeerConnection | None = None
         self.incarnation = 0
@@ -118,7 +118,7 @@ class MemberChannel:
         self.cluster_id_mismatch = ""
         """A message if a node of another cluster uses the member's address."""
         self._context = context
-        self._node = node
+        self._node_id = node_id
         self._connected = asyncio.Event()
         self._retry_requested = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(self._stay_connected())
@@ -130,7 +130,7 @@ class MemberChannel:
                 while (connection := self.connection) is None:
                     await self._connected.wait()
         except TimeoutError:
-            raise NotSentError(f"node {self._node} cannot be reached: {self.problem}") from None
+            raise NotSentError(f"node {self._node_id} cannot be reached: {self.problem}") from None
         return connection
 
     def disconnect_stale(self, incarnation: int) -> None:
@@ -160,7 +160,7 @@ class MemberChannel:
                 self._set_problem(str(error), is_rejected=isinstance(error, HandshakeError))
             except Exception:  # keep reconnecting after any error
                 was_connected = False
-                log.exception("node %d: unexpected error on the connection", self._node)
+                log.exception("node %d: unexpected error on the connection", self._node_id)
             pause = _MIN_PAUSE if was_connected else min(pause * 2, _MAX_PAUSE)
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause * random.uniform(0.5, 1.0)):  # noqa: S311 (jitter, not cryptography)
@@ -170,7 +170,7 @@ class MemberChannel:
 
     def _set_problem(self, problem: str, *, is_rejected: bool = False) -> None:
         if problem != self.problem:
-            log.info("node %d: %s", self._node, problem)
+            log.info("node %d: %s", self._node_id, problem)
         self.problem, self.is_rejected = problem, is_rejected
 
     async def _connect_once(self) -> bool:
@@ -179,7 +179,7 @@ class MemberChannel:
         Raises `OSError`, `ValueError`, `RpcError`, `XdrError`, `HandshakeError`.
         """
         context = self._context
-        address = context.address(self._node)
+        address = context.address(self._node_id)
         if not address:
             self._set_problem("its address is not known")
             return False
@@ -187,7 +187,7 @@ class MemberChannel:
             parse_address(address), context.credentials, STEP_TIMEOUT
         )
         try:
-            reply = await connection.handshake(context.rules, self._node, STEP_TIMEOUT)
+            reply = await connection.handshake(context.rules, self._node_id, STEP_TIMEOUT)
             if not self._accept(reply):
                 if reply.code == raft.HELLO_NOT_A_MEMBER:
                     context.local_node.replica.local_membership.compare(
@@ -196,24 +196,24 @@ class MemberChannel:
                 if self.cluster_id_mismatch and await context.local_node.has_quorum(STEP_TIMEOUT):
                     # `has_quorum` tells a stray cluster at this member's address to stop.
                     await connection.handshake(
-                        context.rules, self._node, STEP_TIMEOUT, has_quorum=True
+                        context.rules, self._node_id, STEP_TIMEOUT, has_quorum=True
                     )
                 return False
             result = await context.gossip.check_incarnation(reply.hello)
             if result.code != raft.HELLO_OK:
                 self._set_problem(result.message, is_rejected=True)
                 return False
-            await context.gossip.exchange(connection, self._node)
+            await context.gossip.exchange(connection, self._node_id)
             self.incarnation = reply.hello.incarnation
             self.feature_level = reply.hello.feature_high
             self.connection = connection
             self.problem, self.is_rejected = "", False
-            log.info("node %d: connected at %s", self._node, address)
+            log.info("node %d: connected at %s", self._node_id, address)
             self._connected.set()
             while not connection.lost.done():
                 await asyncio.wait([connection.lost], timeout=_GOSSIP_INTERVAL)
                 with suppress(NotSentError, ReplyError):
-                    await context.gossip.exchange(connection, self._node)
+                    await context.gossip.exchange(connection, self._node_id)
             self._set_problem("the connection was lost")
             return True
         finally:
@@ -227,7 +227,7 @@ class MemberChannel:
         self.cluster_id_mismatch = ""
         if peer_cluster_id not in {0, context.rules.cluster_id}:
             self.cluster_id_mismatch = (
-                f"node {self._node} at {context.address(self._node)} belongs to cluster "
+                f"node {self._node_id} at {context.address(self._node_id)} belongs to cluster "
                 f"{peer_cluster_id:016x}, but this node to cluster "
                 f"{context.rules.cluster_id:016x}: one of them was first started without --peers, "
                 "or on the data directory of another cluster; stop the one that you do not need"

@@ -98,17 +98,17 @@ class Peers:
         Nodes that have proved that they belong to the cluster count as members even if they are not
         in the log yet, because this node may be lagging and must still reply to the leader.
         """
-        for node in [node for node in self._addresses if self._rules.is_removed(node)]:
-            del self._addresses[node]
+        for node_id in [node_id for node_id in self._addresses if self._rules.is_removed(node_id)]:
+            del self._addresses[node_id]
         peers = (self._rules.members.keys() | self._addresses.keys()) - {
             self._rules.local_info.node
         }
-        for node in peers - self._members.keys():
-            self._members[node] = MemberLink(self._channel_context, node)
-        for node in self._members.keys() - peers:
-            self._run_in_background(self._members.pop(node).close())
-            self._last_active.pop(node, None)
-            self._connection_log.forget(node)
+        for node_id in peers - self._members.keys():
+            self._members[node_id] = MemberLink(self._channel_context, node_id)
+        for node_id in self._members.keys() - peers:
+            self._run_in_background(self._members.pop(node_id).close())
+            self._last_active.pop(node_id, None)
+            self._connection_log.forget(node_id)
 
     async def stop(self) -> None:
         """Close all connections."""
@@ -130,15 +130,15 @@ class Peers:
             self._logged_warnings.add(text)
             log.warning("%s", text)
 
-    def _get_connection(self, node: int) -> tuple[int, PeerConnection] | None:
+    def _get_connection(self, node_id: int) -> tuple[int, PeerConnection] | None:
         """Return the incarnation of a connected member, and the connection to it."""
-        member = self._members.get(node)
+        member = self._members.get(node_id)
         if member is None or (connection := member.raft_channel.connection) is None:
             return None
         return member.raft_channel.incarnation, connection
 
-    def _bulk_channel(self, node: int) -> MemberChannel | None:
-        member = self._members.get(node)
+    def _bulk_channel(self, node_id: int) -> MemberChannel | None:
+        member = self._members.get(node_id)
         return member.bulk_channel if member is not None else None
 
     def _run_in_background(self, coroutine: Coroutine[Any, Any, None]) -> None:
@@ -154,9 +154,9 @@ class Peers:
             self._warn_once(text)
         if not self._node.replica.leader:
             self._request_membership()
-        for node, member in self._members.items():
+        for node_id, member in self._members.items():
             member.send_keepalive()
-            self._connection_log.update(node, member.problem, self._clock())
+            self._connection_log.update(node_id, member.problem, self._clock())
         self._timer = asyncio.get_running_loop().call_later(self._keepalive, self._send_keepalives)
 
     def _request_membership(self) -> None:
@@ -165,9 +165,9 @@ class Peers:
         This is how a node finds out that it was removed: it gets no more Raft messages, not even
         the entry that removes it, and its connections stay open.
         """
-        for node, member in self._members.items():
+        for node_id, member in self._members.items():
             if member.bulk_channel.connection is not None:
-                self.calls.request_membership(node, self._on_membership)
+                self.calls.request_membership(node_id, self._on_membership)
 
     def _on_membership(self, membership: raft.membership | None) -> None:
         if membership is None:
@@ -179,10 +179,10 @@ class Peers:
 
     # ------------------------------------------------------------------ state of the members
 
-    def address(self, node: int) -> str:
+    def address(self, node_id: int) -> str:
         """Return a member's address from its last hello or from the log, or "" if it is unknown."""
-        address = self._addresses.get(node, "")
-        member = self._rules.members.get(node)
+        address = self._addresses.get(node_id, "")
+        member = self._rules.members.get(node_id)
         return address or (member.address if member is not None else "")
 
     def on_hello(self, hello: raft.hello) -> None:
@@ -202,36 +202,36 @@ class Peers:
         if self.feature_level(hello.node) is None:
             self._try_address(hello.node, address)
 
-    def _try_address(self, node: int, address: str) -> None:
+    def _try_address(self, node_id: int, address: str) -> None:
         """Connect to a member at an address that does not come from the log.
 
         The applied log may be too old to include the member.
         """
         if (
-            node != self._rules.local_info.node
-            and address != self.address(node)
-            and (node in self._members or len(self._addresses) < raft.MEMBERS_MAX)
+            node_id != self._rules.local_info.node
+            and address != self.address(node_id)
+            and (node_id in self._members or len(self._addresses) < raft.MEMBERS_MAX)
         ):
-            self._addresses[node] = address
+            self._addresses[node_id] = address
             self.update()
-            self._reconnect(node)
+            self._reconnect(node_id)
 
-    def _reconnect(self, node: int) -> None:
-        member = self._members.get(node)
+    def _reconnect(self, node_id: int) -> None:
+        member = self._members.get(node_id)
         if member is not None:
             member.reconnect()
 
-    def record_activity(self, node: int) -> None:
-        """Record that a message from `node` has just arrived."""
-        self._last_active[node] = self._clock()
+    def record_activity(self, node_id: int) -> None:
+        """Record that a message from `node_id` has just arrived."""
+        self._last_active[node_id] = self._clock()
 
-    def last_active(self, node: int) -> int | None:
-        """Return the time of the last message from `node` in nanoseconds, or None."""
-        return self._last_active.get(node)
+    def last_active(self, node_id: int) -> int | None:
+        """Return the time of the last message from `node_id` in nanoseconds, or None."""
+        return self._last_active.get(node_id)
 
-    def feature_level(self, node: int) -> int | None:
+    def feature_level(self, node_id: int) -> int | None:
         """Return the highest feature level of a member, or None while it is disconnected."""
-        member = self._members.get(node)
+        member = self._members.get(node_id)
         if member is None or member.raft_channel.connection is None:
             return None
         return member.raft_channel.feature_level
@@ -257,24 +257,25 @@ class Peers:
     def cluster_id_mismatches(self) -> dict[int, str]:
         """Return a message for each member whose address another cluster uses or claims."""
         messages = {
-            node: member.raft_channel.cluster_id_mismatch for node, member in self._members.items()
+            node_id: member.raft_channel.cluster_id_mismatch
+            for node_id, member in self._members.items()
         }
         if self._clock() - self._claimed_at < _CLAIM_TIMEOUT_NS:
             messages[self._rules.local_info.node] = self._claim_message
-        return {node: text for node, text in messages.items() if text}
+        return {node_id: text for node_id, text in messages.items() if text}
 
     def diverged_members(self) -> dict[int, str]:
         """Return a message for each member whose history contradicts this node's."""
         return self._rules.diverged_members
 
-    def problem(self, node: int) -> str:
-        """Return the reason why `node` cannot be reached, or "" if no problem is known."""
-        member = self._members.get(node)
+    def problem(self, node_id: int) -> str:
+        """Return the reason why `node_id` cannot be reached, or "" if no problem is known."""
+        member = self._members.get(node_id)
         return member.raft_channel.problem if member is not None else "it is not a member"
 
-    def is_rejected(self, node: int) -> bool:
-        """Return True if `node` is running, but one of the two nodes rejects the other."""
-        member = self._members.get(node)
+    def is_rejected(self, node_id: int) -> bool:
+        """Return True if `node_id` is running, but one of the two nodes rejects the other."""
+        member = self._members.get(node_id)
         return member is not None and member.raft_channel.is_rejected
 
     # ------------------------------------------------------------------ sending
@@ -293,8 +294,8 @@ class Peers:
 
     def _report_unreachable(self) -> None:
         nodes, self._unreachable = self._unreachable, set()
-        for node in nodes:
-            self._node.replica.report_unreachable(node)
+        for node_id in nodes:
+            self._node.replica.report_unreachable(node_id)
 
 
 _MIN_LOGGED_NS: Final = 10_000_000_000
@@ -308,23 +309,25 @@ class ConnectionLog:
         self._problem_starts: dict[int, int] = {}
         self._logged: set[int] = set()
 
-    def update(self, node: int, problem: str, now: int) -> None:
+    def update(self, node_id: int, problem: str, now: int) -> None:
         """Record a member's current problem, "" for none. `now` is in nanoseconds."""
         if not problem:
-            problem_start = self._problem_starts.pop(node, now)
-            if node in self._logged:
-                self._logged.remove(node)
-                log.warning("node %d has recovered after %d s", node, _seconds(now - problem_start))
+            problem_start = self._problem_starts.pop(node_id, now)
+            if node_id in self._logged:
+                self._logged.remove(node_id)
+                log.warning(
+                    "node %d has recovered after %d s", node_id, _seconds(now - problem_start)
+                )
             return
-        problem_start = self._problem_starts.setdefault(node, now)
-        if now - problem_start >= _MIN_LOGGED_NS and node not in self._logged:
-            self._logged.add(node)
-            log.warning("node %d %s, for %d s now", node, problem, _seconds(now - problem_start))
+        problem_start = self._problem_starts.setdefault(node_id, now)
+        if now - problem_start >= _MIN_LOGGED_NS and node_id not in self._logged:
+            self._logged.add(node_id)
+            log.warning("node %d %s, for %d s now", node_id, problem, _seconds(now - problem_start))
 
-    def forget(self, node: int) -> None:
+    def forget(self, node_id: int) -> None:
         """Forget a node that is no longer a member."""
-        self._problem_starts.pop(node, None)
-        self._logged.discard(node)
+        self._problem_starts.pop(node_id, None)
+        self._logged.discard(node_id)
 
 
 def _seconds(nanoseconds: int) -> int:
@@ -358,10 +361,10 @@ class MemberInfoSync:
         if self._task is not None or not self._node.replica.is_leader:
             return
         members = self._rules.members
-        for node in [node for node in self._infos if self._rules.is_removed(node)]:
-            del self._infos[node]
-        for node, info in self._infos.items():
-            member = members.get(node)
+        for node_id in [node_id for node_id in self._infos if self._rules.is_removed(node_id)]:
+            del self._infos[node_id]
+        for node_id, info in self._infos.items():
+            member = members.get(node_id)
             if member is None or member == info:
                 continue
             if member.directory_id in {info.directory_id, NO_DIRECTORY_ID}:

@@ -41,7 +41,7 @@ class ClusterView:
         self, options: ReplicaOptions, interfaces: ReplicaInterfaces, replica: ReplicaContext
     ) -> None:
         """Count a member as unreachable if it was silent for an election timeout."""
-        self._node = options.node
+        self._node_id = options.node_id
         self._election_timeout_ns = options.election_ns
         self._recent_ns = _MISSED_HEARTBEATS * options.heartbeat_ticks * options.tick_ns
         self._clock = interfaces.clock
@@ -97,23 +97,23 @@ class ClusterView:
         cutoff = self._clock.now() - self._recent_ns
         preferred: set[int] = set()
         for voters in (state.voters, state.voters_outgoing):
-            peers = [node for node in voters if node != self._node]
+            peers = [node_id for node_id in voters if node_id != self._node_id]
             # Recently active peers first. The sort is stable, so the choice rarely changes.
-            peers.sort(key=lambda node: (self._network.last_active(node) or 0) < cutoff)
+            peers.sort(key=lambda node_id: (self._network.last_active(node_id) or 0) < cutoff)
             # This node counts towards the majority if it is a voter.
-            preferred.update(peers[: len(voters) // 2 + (self._node not in voters)])
+            preferred.update(peers[: len(voters) // 2 + (self._node_id not in voters)])
         self._replica.raft.set_preferred_followers(preferred)
 
-    def is_reachable(self, node: int, now: int) -> bool:
+    def is_reachable(self, node_id: int, now: int) -> bool:
         """Return True if a node was active within the last election timeout."""
-        if node == self._node:
+        if node_id == self._node_id:
             return True
-        last_active = self._network.last_active(node)
+        last_active = self._network.last_active(node_id)
         return last_active is not None and now - last_active <= self._election_timeout_ns
 
-    def address(self, node: int) -> str:
+    def address(self, node_id: int) -> str:
         """Return the address of a member, or "" if it is unknown."""
-        info = self._replica.state_machine.members.get(node)
+        info = self._replica.state_machine.members.get(node_id)
         return "" if info is None else info.address
 
     def members(self) -> tuple[MemberView, ...]:
@@ -124,16 +124,16 @@ class ClusterView:
         match_indices = self._replica.raft.match_indices() if is_leader else {}
         return tuple(
             MemberView(
-                id=node,
-                address=self.address(node),
-                voter=node in voters,
-                reachable=self.is_reachable(node, now),
-                match_index=match_indices.get(node, 0),
-                problem="" if node == self._node else self._network.problem(node),
-                is_rejected=node != self._node and self._network.is_rejected(node),
-                health=self.health.get(node, NodeHealth.UNKNOWN),
+                id=node_id,
+                address=self.address(node_id),
+                voter=node_id in voters,
+                reachable=self.is_reachable(node_id, now),
+                match_index=match_indices.get(node_id, 0),
+                problem="" if node_id == self._node_id else self._network.problem(node_id),
+                is_rejected=node_id != self._node_id and self._network.is_rejected(node_id),
+                health=self.health.get(node_id, NodeHealth.UNKNOWN),
             )
-            for node in sorted(members_of(state))
+            for node_id in sorted(members_of(state))
         )
 
     def timeout_error(self, activity: str, *, executed: int, is_change: bool = True) -> NodeError:
@@ -148,12 +148,14 @@ class ClusterView:
 
     def _is_quorum_active(self, now: int) -> bool:
         """Return True if a majority was active within the last election timeout."""
-        return self._is_majority(lambda node: self.is_reachable(node, now))
+        return self._is_majority(lambda node_id: self.is_reachable(node_id, now))
 
     def is_majority_healthier(self, health: NodeHealth) -> bool:
         """Return True if a majority of the voters is known to be in better health than `health`."""
         # The healthiest node has the lowest value, and an unknown one the highest.
-        return self._is_majority(lambda node: self.health.get(node, NodeHealth.UNKNOWN) < health)
+        return self._is_majority(
+            lambda node_id: self.health.get(node_id, NodeHealth.UNKNOWN) < health
+        )
 
     def _is_majority(self, condition: Callable[[int], bool]) -> bool:
         """Return True if `condition` is true of a majority of the voters.

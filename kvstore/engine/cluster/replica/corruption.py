@@ -81,10 +81,12 @@ class CorruptionMonitor:
         self.hashed_range = NO_CONTENT
         return report
 
-    def record_hash(self, node: int, hashed_range: HashedRange, result: HashResult | None) -> None:
+    def record_hash(
+        self, node_id: int, hashed_range: HashedRange, result: HashResult | None
+    ) -> None:
         """Record a member's result, or None if it did not respond."""
-        if hashed_range == self.hashed_range and node in self._members:
-            self._results[node] = result
+        if hashed_range == self.hashed_range and node_id in self._members:
+            self._results[node_id] = result
 
     def _is_due(self, now: int, state_machine: StateMachine) -> bool:
         if not self._interval_ns:
@@ -104,8 +106,8 @@ class CorruptionMonitor:
 
     def _create_report(self) -> CorruptionReport:
         hashes = {
-            node: result.hash
-            for node, result in self._results.items()
+            node_id: result.hash
+            for node_id, result in self._results.items()
             if result is not None and result.state == raft.HASH_DONE
         }
         differing: frozenset[int] = frozenset()
@@ -114,7 +116,9 @@ class CorruptionMonitor:
             majority_hash, count = most_common[0]
             if 2 * count > len(hashes):
                 differing = frozenset(
-                    node for node, content_hash in hashes.items() if content_hash != majority_hash
+                    node_id
+                    for node_id, content_hash in hashes.items()
+                    if content_hash != majority_hash
                 )
             else:
                 # Without a majority, any of them may be wrong.
@@ -122,8 +126,8 @@ class CorruptionMonitor:
         compared = frozenset(hashes)
         agreed = compared == self._members and not differing
         behind = frozenset(
-            node
-            for node, result in self._results.items()
+            node_id
+            for node_id, result in self._results.items()
             if result is not None and result.state == raft.HASH_UNDER_WAY
         )
         return CorruptionReport(self.hashed_range, compared, differing, behind, agreed)

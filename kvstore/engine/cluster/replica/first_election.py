@@ -37,7 +37,7 @@ class FirstElection:
 
         `led_term` is the last term if this node led it, else 0.
         """
-        self._node = options.node
+        self._node_id = options.node_id
         self._clock = clock
         self._core = core
         self._led_term = led_term
@@ -65,7 +65,7 @@ class FirstElection:
                 self.campaign_if_alone(state_machine)
             return True
         state = self._core.state
-        is_alone = state_machine.only_voter == self._node
+        is_alone = state_machine.only_voter == self._node_id
         if state.term == self._led_term and not (state.lead or is_alone or state.election_delay):
             # Repeated at each tick, because the other members may still be starting. With an
             # `election_delay`, this node is unhealthy, and another one should lead.
@@ -83,7 +83,7 @@ class FirstElection:
         """
         if state_machine.applied_index < self._start_commit:
             return
-        is_alone = state_machine.only_voter == self._node
+        is_alone = state_machine.only_voter == self._node_id
         if is_alone and self.is_abstaining and not self._was_always_alone(state_machine):
             return  # `tick` tries again
         self.is_over = True
@@ -121,6 +121,6 @@ class FirstElection:
         New members get higher ids than all earlier ones. Lower ids belonged to initial members, or
         to members before this one. A snapshot does not mention them once they are removed.
         """
-        return state_machine.highest_member == self._node and (
-            self._node == 1 or not self._may_have_had_others
+        return state_machine.highest_member == self._node_id and (
+            self._node_id == 1 or not self._may_have_had_others
         )

@@ -74,13 +74,13 @@ class NetworkPort(Protocol):
     def send(self, message: raft.message) -> None:
         """Send a message after all earlier ones. Report losses to `report_unreachable`."""
 
-    def last_active(self, node: int) -> int | None:
+    def last_active(self, node_id: int) -> int | None:
         """Return the time on the `Clock` when a member was last active, or None for never."""
 
-    def problem(self, node: int) -> str:
+    def problem(self, node_id: int) -> str:
         """Return why a member cannot be reached, or "" if no problem is known."""
 
-    def is_rejected(self, node: int) -> bool:
+    def is_rejected(self, node_id: int) -> bool:
         """Return True if a member is running, but rejects this node or is rejected by it."""
 
 
@@ -259,7 +259,7 @@ NO_CONTENT = HashedRange(0, 0)
 class OtherMembers(Protocol):
     """The other members as maintenance sees them: features, known problems and health checks."""
 
-    def feature_level(self, node: int) -> int | None:
+    def feature_level(self, node_id: int) -> int | None:
         """Return the highest feature level that a member supports; None while disconnected."""
 
     def commit_index(self) -> int:

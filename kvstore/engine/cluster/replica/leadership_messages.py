@@ -28,8 +28,8 @@ _REPEAT_NS: Final = 10 * _SECOND
 class LeadershipLog:
     """A log of leadership changes, fed with the core's events and each new leader."""
 
-    def __init__(self, node: int, clock: Clock) -> None:
-        self._node = node
+    def __init__(self, node_id: int, clock: Clock) -> None:
+        self._node_id = node_id
         self._clock = clock
         self._leader = NOBODY
         self._last_leader = NOBODY
@@ -68,12 +68,12 @@ class LeadershipLog:
             return
         now = self._clock.now()
         level = self._level(now)
-        if previous_leader == self._node:
+        if previous_leader == self._node_id:
             log.log(level, "this node is no longer the leader%s", self._reason)
         if leader == NOBODY:
             self._leaderless_since = self._reported_at = now
             return
-        leader_name = "this node" if leader == self._node else f"node {leader}"
+        leader_name = "this node" if leader == self._node_id else f"node {leader}"
         leaderless_seconds = (
             (now - self._leaderless_since) // _SECOND if previous_leader == NOBODY else 0
         )

@@ -60,7 +60,7 @@ STALL_NS: Final = 3_000_000_000
 class MaintenanceOptions:
     """The options of maintenance. `hash_check_ns` is the interval of data checks, or 0 for none."""
 
-    node: int
+    node_id: int
     retention: Retention
     hash_check_ns: int
 
@@ -197,7 +197,7 @@ class Maintenance:
             self._next_transfer_at = max(self._next_transfer_at, now + CONFIRM_NS)
         if now < self._next_transfer_at:
             return
-        candidates = transfer_candidates(view.members(), self._options.node)
+        candidates = transfer_candidates(view.members(), self._options.node_id)
         if candidates and candidates[0].health < self._health:
             self._next_transfer_at = now + TRANSFER_NS
             log.warning("node %d is asked to lead instead of this node", candidates[0].id)
@@ -218,9 +218,9 @@ class Maintenance:
             self._send_health_checks(members)
         supported = (
             state_machine.feature_level_max
-            if node == self._options.node
-            else self._other_members.feature_level(node)
-            for node in members
+            if node_id == self._options.node_id
+            else self._other_members.feature_level(node_id)
+            for node_id in members
         )
         level = next_feature_level(state_machine.feature_level, supported)
         if level is not None:
@@ -239,16 +239,18 @@ class Maintenance:
     def _send_health_checks(self, members: AbstractSet[int]) -> None:
         """Send a health check to all members that have replied to the last one."""
         hashed_range = self._corruption_monitor.hashed_range
-        local_node = self._options.node
+        local_id = self._options.node_id
         self._report_handshake_alarms(members)
-        for node in members - self._pending_checks - {local_node}:
-            self._pending_checks.add(node)
+        for node_id in members - self._pending_checks - {local_id}:
+            self._pending_checks.add(node_id)
             self._other_members.check(
-                node, hashed_range, partial(self._on_health_report, self._term, node, hashed_range)
+                node_id,
+                hashed_range,
+                partial(self._on_health_report, self._term, node_id, hashed_range),
             )
-        if local_node in members:
+        if local_id in members:
             self._on_health_report(
-                self._term, local_node, hashed_range, self.health_check(hashed_range)
+                self._term, local_id, hashed_range, self.health_check(hashed_range)
             )
 
     def _report_handshake_alarms(self, members: AbstractSet[int]) -> None:
@@ -256,51 +258,51 @@ class Maintenance:
         duplicates = self._other_members.duplicate_members()
         mismatches = self._other_members.cluster_id_mismatches()
         diverged = self._other_members.diverged_members()
-        for node in members:
-            self._alarms.report(kv.KV_ALARM_COPY, node, duplicates.get(node, ""))
-            self._alarms.report(kv.KV_ALARM_STRANGER, node, mismatches.get(node, ""))
+        for node_id in members:
+            self._alarms.report(kv.KV_ALARM_COPY, node_id, duplicates.get(node_id, ""))
+            self._alarms.report(kv.KV_ALARM_STRANGER, node_id, mismatches.get(node_id, ""))
             # Clear this alarm only while the node is connected. The directory of a node that is
             # down may have the only copy of some changes.
-            is_connected = self._other_members.feature_level(node) is not None
-            if node in diverged or node == self._options.node or is_connected:
-                self._alarms.report(kv.KV_ALARM_CONFLICT, node, diverged.get(node, ""))
+            is_connected = self._other_members.feature_level(node_id) is not None
+            if node_id in diverged or node_id == self._options.node_id or is_connected:
+                self._alarms.report(kv.KV_ALARM_CONFLICT, node_id, diverged.get(node_id, ""))
 
     def _on_health_report(
-        self, term: int, node: int, hashed_range: HashedRange, report: raft.health_report | None
+        self, term: int, node_id: int, hashed_range: HashedRange, report: raft.health_report | None
     ) -> None:
         if term != self._term:
             return
-        self._pending_checks.discard(node)
+        self._pending_checks.discard(node_id)
         health = self._replica.cluster_view.health
         if report is None:
-            health.pop(node, None)
-            self._corruption_monitor.record_hash(node, hashed_range, None)
+            health.pop(node_id, None)
+            self._corruption_monitor.record_hash(node_id, hashed_range, None)
             return
-        health[node] = _health_of(report.slow_disk, report.no_space)
+        health[node_id] = _health_of(report.slow_disk, report.no_space)
         self._corruption_monitor.record_hash(
-            node, hashed_range, HashResult(report.state, report.hash)
+            node_id, hashed_range, HashResult(report.state, report.hash)
         )
-        self._alarms.report(kv.KV_ALARM_NO_SPACE, node, report.no_space)
-        slow_disk = report.slow_disk and f"node {node}: {report.slow_disk}"
-        self._alarms.report(kv.KV_ALARM_SLOW_DISK, node, slow_disk)
+        self._alarms.report(kv.KV_ALARM_NO_SPACE, node_id, report.no_space)
+        slow_disk = report.slow_disk and f"node {node_id}: {report.slow_disk}"
+        self._alarms.report(kv.KV_ALARM_SLOW_DISK, node_id, slow_disk)
         # Damage is reported only if no hash was requested.
         if hashed_range == NO_CONTENT:
             message = ""
             if report.state == raft.HASH_NOT_ASKED_DISK_DAMAGED:
                 message = (
-                    f"node {node} has found damaged or missing files on its disk: see its log, "
+                    f"node {node_id} has found damaged or missing files on its disk: see its log, "
                     "check the disk, and restart the node once it has rewritten its data"
                 )
-            self._alarms.report(kv.KV_ALARM_DAMAGED_FILES, node, message)
+            self._alarms.report(kv.KV_ALARM_DAMAGED_FILES, node_id, message)
 
     def update_alarms(self, report: CorruptionReport, members: AbstractSet[int]) -> None:
         """Raise and clear alarms according to the last comparison of all members' data."""
         revision, compacted_revision = report.hashed_range
-        for node in report.behind:
+        for node_id in report.behind:
             log.warning(
                 "the data of node %d was not compared: it is behind, and did not reach revision %d "
                 "in time",
-                node,
+                node_id,
                 revision,
             )
         if report.differing:
@@ -309,16 +311,16 @@ class Maintenance:
         remedy = "replace this node (kvctl member remove, then add), but keep its data directory"
         if report.differing == report.compared:
             remedy = "no majority agrees, so any node may be right; save a snapshot of each"
-        for node in report.differing:
+        for node_id in report.differing:
             self._alarms.report(
                 kv.KV_ALARM_CORRUPT,
-                node,
-                f"the data of node {node} differs from the other nodes' between revisions "
+                node_id,
+                f"the data of node {node_id} differs from the other nodes' between revisions "
                 f"{compacted_revision} and {revision}: {remedy}",
             )
         if report.agreed:
-            for node in members:
-                self._alarms.report(kv.KV_ALARM_CORRUPT, node, "")
+            for node_id in members:
+                self._alarms.report(kv.KV_ALARM_CORRUPT, node_id, "")
 
     def _propose(self, change: commands.command_change) -> None:
         """Propose a change, unless one of its kind is under way."""
@@ -350,12 +352,12 @@ class AlarmKeeper:
         """Forget all reports: this node has become the leader."""
         self._messages.clear()
 
-    def report(self, kind: int, node: int, message: str) -> None:
+    def report(self, kind: int, node_id: int, message: str) -> None:
         """Report a problem (KV_ALARM_...) of a node; an empty message reports that it is solved.
 
         Repeat the report for as long as it is true, because a proposal may fail.
         """
-        self._messages[kind, node] = message
+        self._messages[kind, node_id] = message
 
     def next_change(
         self, alarms: Iterable[kv.kv_alarm], members: Container[int]
@@ -363,12 +365,12 @@ class AlarmKeeper:
         """Return the next alarm to raise or clear, or None."""
         raised_alarms = {(alarm.kind, alarm.node_id) for alarm in alarms}
         while self._messages:
-            (kind, node), message = self._messages.popitem()
-            is_raised = (kind, node) in raised_alarms
-            if node in members and bool(message) is not is_raised:
+            (kind, node_id), message = self._messages.popitem()
+            is_raised = (kind, node_id) in raised_alarms
+            if node_id in members and bool(message) is not is_raised:
                 return commands.command_alarm(
                     kind=kind,
-                    node_id=node,
+                    node_id=node_id,
                     raised=bool(message),
                     message=message[: kv.KV_TEXT_MAX // 4],  # a character has up to 4 bytes
                 )

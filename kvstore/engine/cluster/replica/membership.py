@@ -56,19 +56,19 @@ class Membership:
         self._pending = pending
         self._highest = max(highest, *self._members, 0)
 
-    def add(self, node: int, address: str) -> raft.conf_change_v2:
-        """Return the change that adds a learner. If `node` is 0, assign a new id.
+    def add(self, node_id: int, address: str) -> raft.conf_change_v2:
+        """Return the change that adds a learner. If `node_id` is 0, assign a new id.
 
         Raises `NodeError`: KV_INVALID, KV_NO_QUORUM, and KV_BUSY during another change, or while
         another learner is silent or behind.
         """
         self._reject_second_change()
-        new_node = node or self._highest + 1
+        new_node = node_id or self._highest + 1
         if new_node in self._members:
             raise _invalid(f"node {new_node} is already a member")
-        if node and node <= self._highest:
+        if node_id and node_id <= self._highest:
             raise _invalid(
-                f"id {node} may have been used before, and ids are not reused: use "
+                f"id {node_id} may have been used before, and ids are not reused: use "
                 f"{self._highest + 1}"
             )
         for member in self._members.values():
@@ -88,48 +88,50 @@ class Membership:
         )
         return _change(raft.CONF_CHANGE_ADD_LEARNER_NODE, new_node, info.to_xdr())
 
-    def promote(self, node: int) -> raft.conf_change_v2:
+    def promote(self, node_id: int) -> raft.conf_change_v2:
         """Return the change that promotes a learner to a voter.
 
         Raises `NodeError`: KV_INVALID, KV_NO_QUORUM, and KV_BUSY during another change, or while
         the learner is silent or behind.
         """
         self._reject_second_change()
-        member = self._member(node)
+        member = self._member(node_id)
         if member.voter:
-            raise _invalid(f"node {node} is already a voter")
+            raise _invalid(f"node {node_id} is already a voter")
         info = self._require_caught_up(member)
         self._require_quorum(self._voters())
         self._require_quorum([*self._voters(), member])
-        return _change(raft.CONF_CHANGE_ADD_NODE, node, info.to_xdr())
+        return _change(raft.CONF_CHANGE_ADD_NODE, node_id, info.to_xdr())
 
-    def remove(self, node: int) -> raft.conf_change_v2:
+    def remove(self, node_id: int) -> raft.conf_change_v2:
         """Return the change that removes a member.
 
         Raises `NodeError`: KV_BUSY, KV_INVALID, KV_NO_QUORUM.
         """
         self._reject_second_change()
-        member = self._member(node)
+        member = self._member(node_id)
         voters = self._voters()
-        remaining_voters = [voter for voter in voters if voter.id != node]
+        remaining_voters = [voter for voter in voters if voter.id != node_id]
         if member.voter and not remaining_voters:
-            raise _invalid(f"node {node} is the only voter: removing it would destroy the cluster")
+            raise _invalid(
+                f"node {node_id} is the only voter: removing it would destroy the cluster"
+            )
         self._require_quorum(voters)
         self._require_quorum(remaining_voters)
-        return _change(raft.CONF_CHANGE_REMOVE_NODE, node, context=b"")
+        return _change(raft.CONF_CHANGE_REMOVE_NODE, node_id, context=b"")
 
-    def successor(self, node: int) -> int:
-        """Return the next leader: `node`, or the best of the other voters if `node` is 0.
+    def successor(self, node_id: int) -> int:
+        """Return the next leader: `node_id`, or the best of the other voters if `node_id` is 0.
 
         Raises `NodeError`: KV_INVALID.
         """
-        if node:
-            member = self._member(node)
+        if node_id:
+            member = self._member(node_id)
             if not member.voter:
-                raise _invalid(f"node {node} is a learner, and cannot lead")
+                raise _invalid(f"node {node_id} is a learner, and cannot lead")
             if not self._is_reachable(member):
-                raise _invalid(f"node {node} at {member.address} cannot be reached")
-            return node
+                raise _invalid(f"node {node_id} at {member.address} cannot be reached")
+            return node_id
         candidates = transfer_candidates(self._voters(), self._leader)
         if not candidates:
             raise _invalid("no other voter can be reached")
@@ -178,10 +180,10 @@ class Membership:
             )
         return info
 
-    def _member(self, node: int) -> MemberView:
-        member = self._members.get(node)
+    def _member(self, node_id: int) -> MemberView:
+        member = self._members.get(node_id)
         if member is None:
-            raise _invalid(f"node {node} is not a member")
+            raise _invalid(f"node {node_id} is not a member")
         return member
 
     def _voters(self) -> list[MemberView]:
@@ -220,8 +222,8 @@ def transfer_candidates(members: Iterable[MemberView], leader: int) -> list[Memb
     )
 
 
-def _change(kind: int, node: int, context: bytes) -> raft.conf_change_v2:
-    single = raft.conf_change_single(type=kind, node=node)
+def _change(kind: int, node_id: int, context: bytes) -> raft.conf_change_v2:
+    single = raft.conf_change_single(type=kind, node=node_id)
     return raft.conf_change_v2(transition=raft.TRANSITION_AUTO, changes=(single,), context=context)
 
 
@@ -240,7 +242,7 @@ class LocalMembership:
     """
 
     def __init__(self, options: ReplicaOptions, replica: ReplicaContext) -> None:
-        self._node, self._directory_id = options.node, options.directory_id
+        self._node_id, self._directory_id = options.node_id, options.directory_id
         self._replica = replica
         self._was_member = False
         self.removed = False
@@ -261,9 +263,10 @@ class LocalMembership:
         """
         if (
             peer_membership.index > self._replica.state_machine.applied_index
-            and self._node not in members_of(peer_membership.members)
+            and self._node_id not in members_of(peer_membership.members)
             and (
-                self._is_member() or any(info.node >= self._node for info in peer_membership.infos)
+                self._is_member()
+                or any(info.node >= self._node_id for info in peer_membership.infos)
             )
         ):
             self._leave()
@@ -274,12 +277,12 @@ class LocalMembership:
 
     def after_change(self) -> None:
         """Stop if the change has removed this node."""
-        if self._was_member and self._node not in self._replica.state_machine.members:
+        if self._was_member and self._node_id not in self._replica.state_machine.members:
             self._leave()
 
     def _is_member(self) -> bool:
         """Return True if this node, with this data directory, is a member as of the applied log."""
-        info = self._replica.state_machine.members.get(self._node)
+        info = self._replica.state_machine.members.get(self._node_id)
         return info is not None and info.directory_id == self._directory_id
 
     def _leave(self) -> None:

@@ -74,14 +74,14 @@ def process_ready(ready: Ready, handler: ReadyHandler) -> None:
 
 
 def finish_append(
-    append: Append, votes: Sequence[raft.message], core: Raft, handler: ReadyHandler, node: int
+    append: Append, votes: Sequence[raft.message], core: Raft, handler: ReadyHandler, node_id: int
 ) -> None:
-    """Send the messages held back until an append was durable. `node` is this node's id."""
+    """Send the messages held back until an append was durable. `node_id` is this node's id."""
     if append.snapshot is not None:
         handler.install_snapshot(append.snapshot)
     messages = [*votes]
     for message in append.responses:
-        if message.to == node:
+        if message.to == node_id:
             core.step_own(message)
         else:
             messages.append(message)

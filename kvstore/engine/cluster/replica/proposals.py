@@ -555,8 +555,8 @@ class ProposalQueue:
         """Return True if a reachable node lacks an entry, and the deadline has not passed."""
         now = self._now()
         return now < deadline and any(
-            match_index < index and self._view.is_reachable(node, now)
-            for node, match_index in self._replica.raft.match_indices().items()
+            match_index < index and self._view.is_reachable(node_id, now)
+            for node_id, match_index in self._replica.raft.match_indices().items()
         )
 
     # ------------------------------------------------------------------ errors

@@ -82,12 +82,12 @@ class ReadCoordinator:
         cluster_view: ClusterView,
     ) -> None:
         run_id = bytes(interfaces.random_below(256) for _ in range(_RUN_ID_BYTES))
-        self._node = options.node
+        self._node_id = options.node_id
         self._cache = interfaces.cache
         self.lease = ReadLease(
             options.election_ticks, options.tick_ns, interfaces.cache.publish_lease
         )
-        self.reads = ReadIndexQueue(options.node.to_bytes(8, "big") + run_id)
+        self.reads = ReadIndexQueue(options.node_id.to_bytes(8, "big") + run_id)
         self._clock = interfaces.clock
         self._scheduler = interfaces.scheduler
         self._is_responding = False
@@ -303,7 +303,7 @@ class ReadCoordinator:
         If there has been no leader for too long, or this node has stalled, reject all reads.
         """
         if self._view.stall_reason:
-            self.reject_all(stalled_error(self._node, self._view.stall_reason))
+            self.reject_all(stalled_error(self._node_id, self._view.stall_reason))
         expired_reads = (
             list(self.reads) if self._view.is_leaderless(now) else self.reads.take_expired(now)
         )

@@ -112,7 +112,7 @@ class Replica:
         is the only voter, it must also be the leader. `on_failure` is called at most once, with the
         reason, when the replica cannot continue.
         """
-        self._node = options.node
+        self._node_id = options.node_id
         self._interfaces = interfaces
         self._on_ready: Callable[[], None] | None = on_ready
         self._on_failure = on_failure
@@ -123,7 +123,7 @@ class Replica:
         self.state_machine = state_machine
         """The state machine. A received snapshot replaces it."""
         was_leader = hard_state.term > 0 and led_term == hard_state.term
-        self._leadership_log = LeadershipLog(options.node, interfaces.clock)
+        self._leadership_log = LeadershipLog(options.node_id, interfaces.clock)
         self.raft = core = Raft(
             replace(options, applied=state_machine.applied_index, was_leader=was_leader),
             raft_log,
@@ -235,7 +235,7 @@ class Replica:
     @property
     def is_only_voter(self) -> bool:
         """True if this node is the only voter."""
-        return self.state_machine.only_voter == self._node
+        return self.state_machine.only_voter == self._node_id
 
     @property
     def is_idle(self) -> bool:
@@ -310,7 +310,7 @@ class Replica:
     def _step(self, message: raft.message) -> None:
         kind, election = message.type, self.first_election
         if (
-            message.to != self._node
+            message.to != self._node_id
             # Only authorised clients may propose changes, and they do not send Raft messages.
             or kind == raft.MESSAGE_PROPOSE
             or (
@@ -346,13 +346,13 @@ class Replica:
             and raft_log.size() - raft_log.evicted_size > self._max_log_bytes
         )
 
-    def report_unreachable(self, node: int) -> None:
+    def report_unreachable(self, node_id: int) -> None:
         """Record that messages to a member were probably lost."""
-        self.run(partial(self.raft.report_unreachable, node))
+        self.run(partial(self.raft.report_unreachable, node_id))
 
-    def report_snapshot(self, node: int, *, failed: bool) -> None:
+    def report_snapshot(self, node_id: int, *, failed: bool) -> None:
         """Record that a snapshot was delivered to a member, or that sending it failed."""
-        self.run(partial(self.raft.report_snapshot, node, failed=failed))
+        self.run(partial(self.raft.report_snapshot, node_id, failed=failed))
 
     def check_log(self, term: int, index: int) -> None:
         """Stop if the log lacks this term or entry, which this node is known to have had."""
@@ -519,7 +519,7 @@ class Replica:
         if error is not None:
             self.fail(str(error))
         else:
-            self.run(partial(finish_append, append, votes, self.raft, self, self._node))
+            self.run(partial(finish_append, append, votes, self.raft, self, self._node_id))
 
     def apply(self, entries: Sequence[raft.entry]) -> None:
         """Queue committed entries after earlier ones, and apply some of them."""
@@ -581,7 +581,7 @@ class Replica:
         self.local_membership.before_change()
         conf_state = self.raft.apply_conf_change(entry.index, change)
         self.state_machine.apply_members(entry, conf_state, change)
-        if members_of(conf_state) - {self._node}:
+        if members_of(conf_state) - {self._node_id}:
             self.first_election.record_other_members()
         self.cluster_view.choose_preferred_followers()
         self.proposals.apply_conf_change(entry)
@@ -623,8 +623,9 @@ class Replica:
             self.fail(str(error))
         elif isinstance(error, LogDamagedError):
             self.fail(
-                f"{error}; remove this node from its cluster (kvctl member remove {self._node}), "
-                "and add it again under a new id (kvctl member add HOST:PORT). Keep its directory"
+                f"{error}; remove this node from its cluster "
+                f"(kvctl member remove {self._node_id}), and add it again under a new id "
+                "(kvctl member add HOST:PORT). Keep its directory"
             )
         else:
             log.error("the node cannot continue", exc_info=error)

@@ -213,7 +213,7 @@ class LeaderlessService:
     policy = Policy()
 
     def __init__(self) -> None:
-        self.node = self  # the volume also asks the service for its node
+        self.engine = self  # the volume also asks the service for its engine
         self.sessions = 0
         self.attempts: dict[bytes, list[tuple[int, int]]] = {}
         """The session and sequence number of each attempt, indexed by the deleted key."""

@@ -170,7 +170,7 @@ def test_replay_stops_at_removal_of_node() -> None:
     ]
     open_or_create(disk).append([*entries, put_entry(5)], raft.hard_state(1, 0, 5))
     state_machine = StateMachine()
-    replay = Replay(state_machine, THIS_RELEASE, node=1, kept_segments=0)
+    replay = Replay(state_machine, THIS_RELEASE, node_id=1, kept_segments=0)
     log = read_log(disk, DIRECTORY, OWNER, replay.apply_committed).log
     assert state_machine.applied_index == 3
     assert log.last_index == 5

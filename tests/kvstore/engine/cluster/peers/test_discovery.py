@@ -270,7 +270,7 @@ def abort_cases() -> dict[str, tuple[HandshakeRules, dict[str, PeerStatus], str]
         ),
         "id differs from --peers": (
             first,
-            {"a": status_of(rules(2), first)._replace(node=3)},
+            {"a": status_of(rules(2), first)._replace(node_id=3)},
             "a is node 2, but --peers says it is node 3",
         ),
     }

@@ -189,7 +189,7 @@ def test_unexpected_node_is_rejected(
     # Use the same cluster id, since other clusters are not rejected until later.
     called_hello = structs.replace(called_hello, cluster_id=caller_hello.cluster_id)
     with pytest.raises(NodeMismatchError):
-        Initiator(key, caller_hello, node=expected).verify_responder(
+        Initiator(key, caller_hello, node_id=expected).verify_responder(
             Responder(key).reply_to_hello(caller_hello, called_hello)
         )
 
@@ -348,7 +348,7 @@ async def test_caller_from_another_cluster_is_rejected() -> None:
     first.rules.join_cluster(CLUSTER + 1, lambda: {info.node: info for info in infos})
     address = parse_address(f"localhost:{second.port}")
     connection = await PeerConnection.open(address, PeerCredentials(KEY), seconds=5)
-    assert (await connection.handshake(first.rules, node=2, seconds=5)).code == raft.HELLO_OK
+    assert (await connection.handshake(first.rules, node_id=2, seconds=5)).code == raft.HELLO_OK
     second.join(CLUSTER, *infos)
     assert connection.post(PROCEDURES["RAFT_MESSAGE"], message(2).to_xdr())
     health_check = PROCEDURES["RAFT_HEALTH_CHECK"]

@@ -185,7 +185,7 @@ class Group(World):
 
     def add(self, node: int, **options: Any) -> Member:
         """Add a member with an empty log, without starting it."""
-        self.nodes[node] = Member(self, node, ReplicaOptions(node=node, **options))
+        self.nodes[node] = Member(self, node, ReplicaOptions(node_id=node, **options))
         return self.nodes[node]
 
     def __getitem__(self, node: int) -> Member:

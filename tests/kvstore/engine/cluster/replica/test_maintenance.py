@@ -51,7 +51,9 @@ class MaintainedGroup(Group):
         self.events.after(TICK, self._tick)
 
     def start_maintenance(self, node: int) -> None:
-        options = MaintenanceOptions(node=node, retention=self.retention, hash_check_ns=10 * SECOND)
+        options = MaintenanceOptions(
+            node_id=node, retention=self.retention, hash_check_ns=10 * SECOND
+        )
         member = self[node]
         self.maintenance[node] = Maintenance(
             options,
