@@ -20,7 +20,7 @@ from rpcgen_py.runtime.errors import (
     ReplyError,
     ReplyTimeout,
 )
-from rpcgen_py.runtime.transport.aio.client_protocol import ClientProtocol
+from rpcgen_py.runtime.transport.aio.link import ClientProtocol
 from rpcgen_py.runtime.transport.aio.sockets import connect_stream
 from rpcgen_py.runtime.transport.aio.tls import open_stream
 

@@ -302,7 +302,7 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
 
 async def send_probe_async(settings: ClientSettings, deadline: float) -> None:
     """Raise `ConnectError` unless the server replies to a probe."""
-    settings = settings.for_probe(settings.address, deadline)
+    settings = settings.for_probe(deadline)
     addrinfos = await resolve_async(settings.address, settings.timeout)
     async with AsyncDatagramConnection(settings, addrinfos) as connection:
         with expecting_reply(settings.address):

@@ -55,7 +55,7 @@ R = TypeVar("R")
 
 def send_probe(settings: ClientSettings, deadline: float) -> None:
     """Raise `ConnectError` unless the server replies to a probe."""
-    settings = settings.for_probe(settings.address, deadline)
+    settings = settings.for_probe(deadline)
     with expecting_reply(settings.address), DatagramConnection(settings) as connection:
         connection.call(settings.probe, b"", probe_timeout(deadline))
 

@@ -18,12 +18,12 @@ import pytest
 from rpcgen_py.runtime.errors import ReplyTimeout
 from rpcgen_py.runtime.record_marking import RecordParser
 from rpcgen_py.runtime.transport import sockets
-from rpcgen_py.runtime.transport.aio import client_protocol
+from rpcgen_py.runtime.transport.aio import link as aio_link
 from rpcgen_py.runtime.transport.aio import server_stream as asyncio_server_stream
 from rpcgen_py.runtime.transport.aio.server_stream import ServerStream
-from rpcgen_py.runtime.transport.blocking import client_stream
+from rpcgen_py.runtime.transport.blocking import link as blocking_link
 from rpcgen_py.runtime.transport.blocking.server_stream import ThreadedServerStream
-from rpcgen_py.runtime.transport.client_options import Keepalive
+from rpcgen_py.runtime.transport.lifecycle import Keepalive
 from rpcgen_py.runtime.transport.sockets import (
     MIN_PROGRESS,
     READABLE,
@@ -118,7 +118,7 @@ def test_large_call_arrives_despite_short_timeout(
     with serving(f"tcp://{host}:0") as (_, service, address):
         network = SlowNetwork(address)
         with connect(network.address, **{option: 0.2}) as client:
-            for module in (client_protocol, client_stream):
+            for module in (aio_link, blocking_link):
                 monkeypatch.setattr(module, "unacknowledged_bytes", network.transfer_part)
             assert invoke(client, ECHO, bytes(900 * KIB), STEP_TIMEOUT) == bytes(900 * KIB)
             monkeypatch.undo()

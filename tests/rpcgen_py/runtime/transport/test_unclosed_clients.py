@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import subprocess
 import sys
 from pathlib import Path
@@ -63,6 +64,26 @@ def test_unclosed_asyncio_client_is_closed(
         pytest.warns(ResourceWarning, match=UNCLOSED.format(address)),
     ):
         run(loop, use(server, address))
+
+
+def test_on_connect_does_not_keep_client_alive() -> None:
+    class Subscriber:
+        def __init__(self, address: str) -> None:
+            self.connection = rpcgen_py.connect(address, on_connect=self.subscribe)
+
+        def subscribe(self, connection: Any) -> None:
+            connection.serve(Service())
+            invoke(connection, ECHO, b"x")
+
+    def is_collected() -> bool:
+        subscribers.clear()
+        gc.collect()
+        return bool(server.connections == 0)
+
+    with serving() as (server, _, address):
+        subscribers = [Subscriber(address)]
+        with pytest.warns(ResourceWarning, match=UNCLOSED.format(address)):
+            wait_until(is_collected)
 
 
 LEAVE_CLIENT_OPEN = """

@@ -1,28 +1,32 @@
-"""One connection of an asyncio client over TCP or a Unix socket."""
+"""One socket of an asyncio client, over TCP or a Unix socket."""
 
 from __future__ import annotations
 
 import asyncio
+import math
+from collections import deque
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import ref
 
 from rpcgen_py.runtime.client_core import invalid_reply_error
-from rpcgen_py.runtime.errors import ConnectionLostError, ReplyError
+from rpcgen_py.runtime.errors import ConnectionLostError, ReplyError, SendTimeout
 from rpcgen_py.runtime.record_marking import RecordError
-from rpcgen_py.runtime.transport.aio.sockets import (
-    LARGE_BUFFER_SIZE,
-    Receiver,
-    receive_buffer,
-)
-from rpcgen_py.runtime.transport.client_options import LARGE_TRANSFER
+from rpcgen_py.runtime.transport.aio.sockets import LARGE_BUFFER_SIZE, Receiver, receive_buffer
+from rpcgen_py.runtime.transport.connection import clamp_delay
+from rpcgen_py.runtime.transport.lifecycle import LARGE_TRANSFER, LinkBase
 from rpcgen_py.runtime.transport.sockets import unacknowledged_bytes, unread_bytes
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import AsyncGenerator, Callable
 
     from rpcgen_py.runtime.client_core import ClientCore, PendingCall
+    from rpcgen_py.runtime.server_core import ServerCore
+    from rpcgen_py.runtime.transport.aio.backchannel import AsyncCallbacks
+    from rpcgen_py.runtime.transport.client_options import ClientSettings
 
 _MAX_WRITE: Final = 65536
 """Maximum number of bytes to batch into one write."""
@@ -35,6 +39,9 @@ If there are more, the server is not reading the replies, so the client closes t
 
 _CHECK_INTERVAL: Final = 0.001
 """Seconds between checks for calls in progress while the event loop shuts down."""
+
+_MIN_CHECK_INTERVAL: Final = 0.001
+"""Shortest time between checks for timed-out calls, in seconds. Each check looks at all calls."""
 
 _CLOSE_TIMEOUT: Final = 1.0
 """Seconds that `close` waits for one-way calls to reach the server."""
@@ -63,7 +70,7 @@ class ClientProtocol(Receiver):
         *,
         lenient: bool = False,
     ) -> None:
-        self.writing_paused = False
+        self.writing_paused = self.is_closed = False
         self.last_received = monotonic()
         self.sent_bytes = 0
         self.unread = 0
@@ -71,7 +78,7 @@ class ClientProtocol(Receiver):
         self._checked_at = 0.0
         self._closing = False
         self._has_replied = False  # whether this client has replied to calls from the server
-        self._core = core
+        self.core = core
         self._on_progress = on_progress
         self._on_loss = on_loss
         self._loop = asyncio.get_running_loop()
@@ -83,17 +90,6 @@ class ClientProtocol(Receiver):
         self._error: tuple[str, type[ReplyError]] | None = None
         self._closed = self._loop.create_future()
         self._loop_watcher: AsyncGenerator[None, None] | None = None
-
-    def set_core(
-        self,
-        core: ClientCore,
-        on_progress: Callable[[], None],
-        on_loss: Callable[[str, type[ReplyError]], None],
-    ) -> None:
-        """Use another core and other callbacks from now on."""
-        self._core, self._on_progress, self._on_loss = core, on_progress, on_loss
-        if self._parser.is_complete_record is not None:
-            self._parser.is_complete_record = core.is_complete_record
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -127,11 +123,6 @@ class ClientProtocol(Receiver):
         self.send(reply)
 
     @property
-    def hint(self) -> str:
-        """The likely reason for a timeout, or "" if there is none; see `RecordParser.hint`."""
-        return self._parser.hint
-
-    @property
     def unsent(self) -> int:
         """Number of bytes waiting to be sent."""
         return self._outgoing_size + self._transport.get_write_buffer_size()
@@ -156,7 +147,7 @@ class ClientProtocol(Receiver):
         self._flush()
 
     def _flush(self) -> None:
-        pending = self._core.pending
+        pending = self.core.pending
         messages: list[bytes] = []
         outgoing, self._outgoing, self._outgoing_size = self._outgoing, [], 0
         if self._transport.is_closing():
@@ -185,7 +176,7 @@ class ClientProtocol(Receiver):
 
     def buffer_updated(self, nbytes: int) -> None:
         self.last_received = monotonic()
-        parser, receive = self._parser, self._core.receive
+        parser, receive = self._parser, self.core.receive
         received = self.received[:nbytes]
         # Copy small data, because the next data overwrites the shared buffer. The parser itself
         # copies the rest of a large record. With TLS, the data is already `bytes`.
@@ -219,6 +210,7 @@ class ClientProtocol(Receiver):
         # trusted.
         if not (self._closing or self._error or self._has_replied or encrypted):
             self.unread = unread_bytes(self._transport.get_extra_info("socket"), exc)
+        self.is_closed = True
         self._on_loss(*(self._error or (reason, ConnectionLostError)))
         if not self._closed.done():
             self._closed.set_result(None)
@@ -233,17 +225,12 @@ class ClientProtocol(Receiver):
             self._loop_watcher = _loop_watcher(ref(self))
             await anext(self._loop_watcher)
 
-    @property
-    def is_closed(self) -> bool:
-        """True once the connection has ended."""
-        return self._closed.done()
-
     async def close_when_idle(self) -> None:
         """Close the connection once no calls are in flight.
 
         The event loop closes all its async generators concurrently, and some may still make calls.
         """
-        while self._core.pending and not self._closed.done():  # noqa: ASYNC110 (polls only at shutdown)
+        while self.core.pending and not self._closed.done():  # noqa: ASYNC110 (polls only at shutdown)
             await asyncio.sleep(_CHECK_INTERVAL)
         await self.close()
 
@@ -263,6 +250,170 @@ class ClientProtocol(Receiver):
         if not self._closed.done():
             self._transport.abort()
             await self._closed
+
+
+class AsyncLink(ClientProtocol, LinkBase):
+    """A link for asyncio: a protocol that also enforces deadlines, and answers the server's calls.
+
+    While the server is not reading, or `max_pending` calls are in progress, further calls are
+    `waiters`. `on_end(link, reason)` is called when the link is retired or has closed.
+    """
+
+    def __init__(
+        self,
+        settings: ClientSettings,
+        sock: socket.socket,
+        programs: ServerCore | None,
+        on_end: Callable[[AsyncLink, str], None],
+    ) -> None:
+        super().__init__(
+            settings.core, settings.max_record, self._advance, self._end, lenient=settings.lenient
+        )
+        LinkBase.__init__(self, settings, programs)
+        self.waiters: deque[asyncio.Future[None]] = deque()
+        self._socket = sock
+        self._on_end = on_end
+        self._has_on_connect = settings.on_connect is not None
+        self._callbacks: AsyncCallbacks | None = None  # None until the server's first call
+        self._timer: asyncio.TimerHandle | None = None
+        self._next_check = math.inf
+        self._is_retired = False
+        self._close_task: asyncio.Task[None] | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self.core.pending or self.unsent)
+
+    def retire(self) -> None:
+        super().retire()
+        self._is_retired = True
+        self._advance()
+        self._on_end(self, "the server was silent, or has moved")
+
+    def after_fork(self) -> None:
+        self._socket.close()  # closing the transport would affect the parent's loop and selector
+        self.core.pending.clear()
+
+    def start(self, pending: PendingCall[Any], now: float, deadline: float) -> asyncio.Future[None]:
+        """Post a call. Return a future that completes when the call is done."""
+        future = self._loop.create_future()
+        pending.notify = partial(_wake, future)
+        self.post(pending)
+        pending.deadline = min(deadline, now + pending.stall_timeout)
+        due = min(pending.deadline, now + self.keepalive.seconds)
+        if due < self._next_check:
+            self.core.latest_procedure = pending.procedure
+            self.schedule_check(due)
+        return future
+
+    def forget(self, pending: PendingCall[Any]) -> None:
+        """Forget a cancelled call."""
+        self.core.forget(pending)
+        self._advance()
+
+    def fail_calls(self, reason: str, error: type[ReplyError] = ConnectionLostError) -> None:
+        """Fail the calls in flight and wake the `waiters`, because the link is closing."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self.core.disconnect(reason, error, self.unread, server=self._address)
+        self._wake_waiters(len(self.waiters))
+
+    def _end(self, reason: str, error: type[ReplyError]) -> None:
+        if self._callbacks is not None:
+            self._callbacks.close()
+        self.fail_calls(reason, error)
+        self._on_end(self, reason)
+
+    def free_slots(self) -> int:
+        """Return how many more calls can be sent now."""
+        return 0 if self.writing_paused else self.core.max_pending - len(self.core.pending)
+
+    async def wait_for_slot(self, deadline: float) -> None:
+        """Wait until a call can be sent, or must use another link. Raises `SendTimeout`."""
+        waiter = self._loop.create_future()
+        self.waiters.append(waiter)
+        try:
+            async with asyncio.timeout(clamp_delay(deadline - monotonic())):
+                await waiter
+        except BaseException as error:
+            if waiter in self.waiters:
+                self.waiters.remove(waiter)
+            else:  # it was this call's turn, so wake another one instead
+                self._advance()
+            if not isinstance(error, TimeoutError):
+                raise
+            raise SendTimeout(f"{self._address} accepted no more calls in time") from None
+
+    def _advance(self) -> None:
+        """Wake as many waiters as can send now. If retired, close once no call is in flight."""
+        if self.waiters:
+            self._wake_waiters(len(self.waiters) if self._is_retired else self.free_slots())
+        if self._is_retired and not self.core.pending and self._close_task is None:
+            self._close_task = self._loop.create_task(self.close())
+
+    def _wake_waiters(self, count: int) -> None:
+        for _ in range(min(count, len(self.waiters))):
+            _wake(self.waiters.popleft())
+
+    def schedule_check(self, when: float) -> None:
+        """Schedule a check for timed-out calls and a silent server."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._next_check = when
+        delay = max(clamp_delay(when - monotonic()), _MIN_CHECK_INTERVAL)
+        self._timer = self._loop.call_later(delay, self._check)
+
+    def _check(self) -> None:
+        now = monotonic()
+        self._timer, self._next_check = None, math.inf
+        if self.has_progressed(now):
+            self.core.extend_deadlines(now)
+        if self.core.expire(now, self._parser.hint):
+            self._advance()
+        due = self.core.next_deadline()
+        expects_calls = self._has_on_connect and self._programs is not None
+        if due is not None or self.waiters or expects_calls:
+            due = min(due or math.inf, self._keep_alive(now))
+            if due < math.inf:
+                self.schedule_check(due)
+
+    def _keep_alive(self, now: float) -> float:
+        """Send a keepalive call to a silent server, or give up; return when to check again."""
+        if self.core.pending:
+            self.core.latest_procedure = next(iter(self.core.pending.values())).procedure
+        if (procedure := self.core.latest_procedure) is None:
+            return math.inf
+        if now >= self.keepalive.next_check(self.last_received):
+            sent, undelivered = self.sent_bytes, self.undelivered_bytes
+            message = self._keepalive_call(procedure, self.last_received, sent, undelivered)
+            if message is None:
+                return math.inf
+            self.post(message)
+        return self.keepalive.next_check(self.last_received)
+
+    def serve(self, programs: ServerCore | None) -> None:
+        """Let the server call `programs`. Without any, the link rejects all calls."""
+        if programs is not self._programs:
+            self._programs, self._callbacks = programs, None
+
+    def _handle_call(self, data: bytes, start: int, end: int) -> None:
+        if self._callbacks is None:
+            from rpcgen_py.runtime.transport.aio.backchannel import AsyncCallbacks
+
+            self._callbacks = AsyncCallbacks(
+                self._programs,
+                self._socket,
+                self._address.transport,
+                self.send_reply,
+                self._max_record,
+                self._loop,
+            )
+        self._callbacks.handle(data[start:end])
+
+
+def _wake(future: asyncio.Future[None], _call: object = None) -> None:
+    if not future.done():  # it may have been cancelled just before its task resumes
+        future.set_result(None)
 
 
 async def _loop_watcher(reference: ref[ClientProtocol]) -> AsyncGenerator[None, None]:

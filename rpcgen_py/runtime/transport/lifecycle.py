@@ -1,0 +1,231 @@
+"""The life of a client's connection over TCP or a Unix socket, for both threads and asyncio.
+
+A connection sends its calls over a *link*: one socket, which never reconnects. `Lifecycle` decides
+when to replace the link, and `Keepalive` when to give up on a silent server. The subclasses in
+`blocking` and `aio` do the I/O.
+
+    no link ── a call, or `must_reconnect` ─► current link ── lost, or interrupted ─► closed
+                                                   │ the server is silent, or has moved  ▲
+                                                   └─► retired link ── its calls end ────┘
+"""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from contextlib import contextmanager
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from weakref import WeakMethod
+
+from rpcgen_py.runtime.errors import ConnectError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from rpcgen_py.runtime.address import Address
+    from rpcgen_py.runtime.program import Procedure
+    from rpcgen_py.runtime.record_marking import RecordParser
+    from rpcgen_py.runtime.server_core import Handler, ServerCore
+    from rpcgen_py.runtime.transport.client_options import ClientSettings
+
+LARGE_TRANSFER: Final = 4096
+"""Number of undelivered bytes above which a partial delivery counts as progress.
+
+Fewer bytes arrive quickly even on a slow link.
+"""
+
+_MAX_INTERVAL_FACTOR: Final = 4
+"""Longest time between keepalive calls, as a multiple of `keepalive`."""
+
+
+class Keepalive:
+    """The schedule for calling procedure 0 of a silent server, and for giving up on it.
+
+    The first keepalive call is due after `seconds` of silence. During long calls, such as long
+    polls, the intervals grow. All times are on the same clock. `last_received` is when data last
+    arrived, or when the client started waiting for it.
+
+    On a slow link, a keepalive call queues behind earlier calls. The server is not considered dead
+    while it is still receiving those.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        self.seconds = seconds
+        self._max_silence = seconds  # until the next keepalive call
+        self._probed_at = -math.inf  # the time of the last keepalive call
+        self._sent = 0  # bytes sent before the last keepalive call
+        self._delivered = 0  # bytes that had reached the server's host at the last check
+
+    def reset(self) -> None:
+        """Return to the shortest interval, because a new call was sent."""
+        self._max_silence = self.seconds
+
+    def next_check(self, last_received: float) -> float:
+        """Return when to call `check`, if nothing arrives in the meantime."""
+        if self._probed_at > last_received:
+            return self._probed_at + self.seconds
+        return last_received + self._max_silence
+
+    def check(self, last_received: float, now: float, sent: int = 0, undelivered: int = 0) -> bool:
+        """Return True to make a keepalive call now, or False if the server is presumed dead.
+
+        `sent` counts the bytes of all calls. The last `undelivered` ones have not reached the
+        server's host yet.
+        """
+        delivered = sent - undelivered
+        # The last keepalive call got no reply. But if this check is late, this program was busy,
+        # and may not have read the reply yet. In that case, probe again.
+        if (
+            self._probed_at > last_received
+            and now < self.next_check(last_received) + self.seconds / 2
+        ):
+            # The server is dead unless it has received more of the bytes sent before that call.
+            if min(delivered, self._sent) <= self._delivered:
+                return False
+        else:
+            self._sent = sent
+        self._delivered = delivered
+        self._probed_at = now
+        self._max_silence = min(2 * self._max_silence, _MAX_INTERVAL_FACTOR * self.seconds)
+        return True
+
+
+class LinkBase(ABC):
+    """Base class of both links: one socket to `settings.address`, and the calls in flight on it.
+
+    It uses the connection's `core` until it is retired. The server can call `programs`.
+    """
+
+    is_closed = False
+    last_received = 0.0
+    _parser: RecordParser
+
+    def __init__(self, settings: ClientSettings, programs: ServerCore | None) -> None:
+        # Do not keep `settings`: their `on_connect` could keep an unused connection alive.
+        self.core = settings.core
+        self.keepalive = Keepalive(settings.keepalive)
+        self._address = settings.address
+        self._max_record = settings.max_record
+        self._programs = programs
+        self.core.on_call = WeakMethod(self._handle_call)
+
+    @property
+    def is_idle(self) -> bool:
+        """True if closing the link would lose no call."""
+        return not self.core.pending
+
+    def retire(self) -> None:
+        """Keep the calls in flight, and leave the connection's core to the next link."""
+        self.core = self.core.split_off_calls()
+        if self._parser.is_complete_record is not None:
+            self._parser.is_complete_record = self.core.is_complete_record
+
+    def _keepalive_call(
+        self, procedure: Procedure[..., Any], silent_since: float, sent: int, undelivered: int
+    ) -> bytes | None:
+        """Return a keepalive call to send, or close the link if `Keepalive.check` gives up."""
+        if self.keepalive.check(silent_since, monotonic(), sent, undelivered):
+            return self.core.keepalive(procedure)
+        self.abort(f"no reply to a keepalive call for {self.keepalive.seconds:g} s")
+        return None
+
+    @abstractmethod
+    def abort(self, reason: str) -> object:
+        """Close the link at once. Calls in flight fail with `reason`."""
+
+    @abstractmethod
+    def after_fork(self) -> None:
+        """Close this process's copy of the socket; the parent's stays open."""
+
+    @abstractmethod
+    def _handle_call(self, data: bytes, start: int, end: int) -> None:
+        """Pass a call from the server to its handler."""
+
+
+L = TypeVar("L", bound=LinkBase)
+
+
+class Lifecycle(Generic[L]):
+    """Base class of both stream connections. If the link is lost, the next call opens a new one.
+
+    If it is lost before the server has read a call, the call is retried once on the new link.
+
+    If a call times out, and nothing has arrived since it was sent, the next call uses a new link: a
+    firewall may have silently dropped the old one. Other calls in flight stay on the old one.
+    """
+
+    on_connect: Callable[[], object] | None = None
+    """Called whenever the client has reconnected. In asyncio, it may return an awaitable."""
+
+    def __init__(self, settings: ClientSettings) -> None:
+        self._settings = settings  # with the server's latest address
+        self._core = settings.core
+        self.limit = settings.core.limit
+        self.timeout = settings.timeout
+        self._programs: ServerCore | None = None  # the programs that the server can call
+        self._link: L | None = None  # it takes new calls, unless it is closed
+        self._retired: list[L] = []
+        super().__init__()
+
+    def after_fork(self) -> None:
+        """Leave the links to the parent process."""
+        for link in self._links:
+            link.after_fork()
+        self._link, self._retired = None, []
+
+    @property
+    def _links(self) -> list[L]:
+        return self._retired if self._link is None else [self._link, *self._retired]
+
+    @property
+    def must_reconnect(self) -> bool:
+        """True if the client expects calls from the server, but is disconnected."""
+        expects_calls = self.on_connect is not None and self._programs is not None
+        link = self._link
+        return expects_calls and (link is None or link.is_closed) and not self._core.closed
+
+    def _programs_with(self, handler: Handler, program: int | None) -> ServerCore:
+        """Return the programs that the server can call, after adding `handler` to them."""
+        from rpcgen_py.runtime.transport.limits import make_server_core
+
+        programs = self._programs or make_server_core(self._settings.hooks, limit=self.limit)
+        programs.add(handler, program, replace_old=True)
+        return programs
+
+    @contextmanager
+    def _running_on_connect(self, errors: type[Exception]) -> Iterator[None]:
+        """Drop the new link if `on_connect` fails in the block. `errors` become `ConnectError`."""
+        try:
+            yield
+        except BaseException as error:
+            if self._link is not None:
+                self._link.abort("on_connect failed")
+            self._link = None
+            if isinstance(error, errors):
+                server = self._settings.address
+                raise ConnectError(f"on_connect failed: {error}", server=server) from error
+            raise
+
+    def _move_to(self, address: Address) -> None:
+        """Use the address that rpcbind has reported. If it is new, retire the link."""
+        if address != self._settings.address:
+            if self._link is not None:
+                self._retire(self._link)
+            self._settings = self._settings._replace(address=address)
+
+    def _retire_if_silent(self, link: L, since: float) -> None:
+        """Retire a link after a call on it has failed, if nothing has arrived `since` it began."""
+        if link.last_received <= since:
+            self._retire(link)
+
+    def _retire(self, link: L) -> None:
+        """Stop using a link. Calls in flight finish on it; the next call opens a new one."""
+        if link is not self._link or link.is_closed or not self._settings.sockets.can_open:
+            return
+        if link.is_idle:
+            link.abort("the server was silent")
+        else:
+            self._retired = [*(older for older in self._retired if not older.is_closed), link]
+            link.retire()
+            self._link = None
