@@ -65,7 +65,7 @@ def _show_mode_in_octal(*arguments: Any) -> tuple[str, str] | None:
 def _find_public_modules(project: Path) -> Iterator[str]:
     for package in PACKAGES:
         for file in [*project.glob(f"{package}/*.py"), *project.glob(f"{package}/*/__init__.py")]:
-            if "\n__all__ = " in file.read_text():
+            if re.search(r"^(__all__ = |export_lazily\()", file.read_text(), re.MULTILINE):
                 parts = file.relative_to(project).with_suffix("").parts
                 yield ".".join(parts).removesuffix(".__init__")
 

@@ -26,6 +26,7 @@ def hide_packages(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setitem(sys.modules, package, None)
     for module in IMPORTERS:
         monkeypatch.delitem(sys.modules, f"ipc_suite.{module}", raising=False)
+    monkeypatch.delitem(vars(ipc_suite), "Barrier", raising=False)
 
 
 @pytest.mark.parametrize(
