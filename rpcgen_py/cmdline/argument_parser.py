@@ -9,7 +9,9 @@ import argparse
 import os
 import re
 import sys
-from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self
+
+from rpcgen_py.requirements import exit_unsupported_system
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -83,11 +85,13 @@ class OneLineErrorParser(argparse.ArgumentParser):
     The help and the man page show both. `replacements` maps commands and options of similar
     programs to a hint about what to use instead. `version` adds `--version`. Abbreviated options
     are errors by default, because adding an option can change what an abbreviation means.
-    A usage error exits with the code `wrong_usage`.
+    A usage error exits with the code `wrong_usage`. `commands` maps the names of subcommands to
+    their parsers. If `systems` is set, the command works only on these systems.
     """
 
     replacements: Mapping[str, str] = {}
     wrong_usage: int = WRONG_USAGE
+    systems = ""
 
     def __init__(
         self,
@@ -99,6 +103,7 @@ class OneLineErrorParser(argparse.ArgumentParser):
     ) -> None:
         self.examples: Sequence[str] = ()
         self.exit_codes: Mapping[int, str] = {}
+        self.commands: dict[str, Self] = {}
         super().__init__(allow_abbrev=allow_abbrev, formatter_class=formatter_class, **settings)
         if version:
             self.add_argument("--version", action=_ShowVersion)
@@ -107,6 +112,14 @@ class OneLineErrorParser(argparse.ArgumentParser):
     def program_name(self) -> str:
         """The name that prefixes error messages."""
         return self.prog
+
+    def add_command(self, name: str, summary: str, aliases: Sequence[str] = ()) -> Self:
+        """Add a subcommand, and return its parser."""
+        if not self.commands:
+            self._choices = self.add_subparsers(metavar="COMMAND", required=True)
+        parser = self._choices.add_parser(name, help=summary, description=summary, aliases=aliases)
+        self.commands[name] = parser
+        return parser
 
     def parse_args(  # type: ignore[override]  # (without its overloads)
         self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
@@ -172,6 +185,8 @@ class OneLineErrorParser(argparse.ArgumentParser):
 
         `argparse` alone rejects `put KEY --prev VALUE`, because VALUE is optional.
         """
+        if self.systems:
+            exit_unsupported_system(self.program_name, self.systems, self.prog.rpartition(" ")[2])
         words = list(sys.argv[1:] if args is None else args)
         if self._subparsers is not None and not words:
             words = ["--help"]

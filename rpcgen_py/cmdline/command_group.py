@@ -12,12 +12,16 @@ import os
 import sys
 from io import TextIOWrapper
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from rpcgen_py.requirements import system_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping, Sequence
 
     from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+
+_Parser = TypeVar("_Parser", bound="OneLineErrorParser")
 
 EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 128 + 2
@@ -28,15 +32,53 @@ EXIT_BROKEN_PIPE: Final = 128 + 13
 
 
 class Subcommand(NamedTuple):
-    """A subcommand, the module with its two functions, and the heading above it in the help."""
+    """A subcommand, and the module with its functions, relative to the command's package.
+
+    `heading` stands above it in the help. `systems` names the systems where it works, or is "" if
+    it works everywhere. Its module is not imported on other systems.
+    """
 
     summary: str
     module: str
     heading: str = ""
+    aliases: tuple[str, ...] = ()
+    systems: str = ""
+
+
+def add_subcommands(
+    parser: _Parser, package: str, commands: Mapping[str, Subcommand], words: Container[str] | None
+) -> list[_Parser]:
+    """Add subcommands to a parser, and return the parsers of those that were configured.
+
+    `words` is the command line. Only the subcommands that appear in it are imported, because
+    importing all of them can take longer than running one. If `words` is None, all are imported.
+    """
+    selected = {
+        name: command
+        for name, command in commands.items()
+        if words is None or any(word in words for word in (name, *command.aliases))
+    }
+    # The parser needs the other commands only to list them, in the help or in an error.
+    has_help = words is None or "-h" in words or "--help" in words
+    configured = []
+    for name, command in (commands if has_help or not selected else selected).items():
+        if command.systems and system_name() not in command.systems:
+            summary = f"{command.summary} (needs {command.systems})"
+            parser.add_command(name, summary, command.aliases).systems = command.systems
+            continue
+        subparser = parser.add_command(name, command.summary, command.aliases)
+        if name in selected:
+            _import_function(f"{package}.{command.module}", f"configure_{name}")(subparser)
+            configured.append(subparser)
+    return configured
+
+
+def _import_function(module: str, name: str) -> Any:
+    return getattr(importlib.import_module(module), name.replace("-", "_"))
 
 
 class CommandGroup(NamedTuple):
-    """A command with its subcommands and the text of its help.
+    """A command with the text of its help, and its subcommands, whose modules are in `package`.
 
     `advice` gets the words after the command if the first one is not a subcommand, and returns what
     to do instead. If it returns None, the error lists all subcommands.
@@ -44,6 +86,7 @@ class CommandGroup(NamedTuple):
 
     name: str
     description: str
+    package: str
     commands: Mapping[str, Subcommand]
     examples: Sequence[str]
     advice: Callable[[Sequence[str]], str | None] = lambda _: None
@@ -99,40 +142,22 @@ class CommandGroup(NamedTuple):
             kind = "option" if name.startswith("-") else "command"
             print(f"{self.name}: unknown {kind} '{name}'{guess}; {advice}", file=sys.stderr)
             return EXIT_USAGE
-        parser = self._subcommand_parser(name)
-        self._function("configure", name)(parser)
-        code: int = self._function("run", name)(parser.parse_args(words))
+        from argparse import RawDescriptionHelpFormatter
+
+        parser = self.parser([name]).commands[name]
+        parser.formatter_class = RawDescriptionHelpFormatter
+        run = _import_function(f"{self.package}.{command.module}", f"run_{name}")
+        code: int = run(parser.parse_args(words))
         return code
 
-    def parser(self, names: Container[str] | None = None) -> OneLineErrorParser:
-        """Return a parser for all subcommands. If `names` is given, configure only those."""
+    def parser(self, words: Container[str] | None = None) -> OneLineErrorParser:
+        """Return a parser for the subcommands that appear in `words`, or for all of them."""
         from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
 
         parser = OneLineErrorParser(prog=self.name, version=True, description=self.description)
         parser.examples = self.examples
-        subparsers = parser.add_subparsers(metavar="COMMAND", parser_class=OneLineErrorParser)
-        for name, command in self.commands.items():
-            subparser = subparsers.add_parser(
-                name, help=command.summary, description=command.summary
-            )
-            if names is None or name in names:
-                self._function("configure", name)(subparser)
+        add_subcommands(parser, self.package, self.commands, words)
         return parser
-
-    def _function(self, kind: str, name: str) -> Callable[..., Any]:
-        """Import the module of a subcommand, and return its "configure" or "run" function."""
-        module = importlib.import_module(self.commands[name].module)
-        function: Callable[..., Any] = getattr(module, f"{kind}_{name.replace('-', '_')}")
-        return function
-
-    def _subcommand_parser(self, name: str) -> OneLineErrorParser:
-        from argparse import RawDescriptionHelpFormatter
-
-        from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
-
-        return OneLineErrorParser(
-            prog=f"{self.name} {name}", formatter_class=RawDescriptionHelpFormatter
-        )
 
     def _overview(self) -> str:
         width = max(map(len, self.commands))
