@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import ipc_suite
 from rpcgen_py import Address, AuthNone, AuthSys, ChannelConnection, connect, find
-from rpcgen_py.commands import (
+from rpcgen_py.cmdline import (
     OneLineErrorParser,
     add_client_tls,
     add_credentials,

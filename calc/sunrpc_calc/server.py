@@ -19,7 +19,7 @@ from rpcgen_py import (
     default_flavors,
     services_of,
 )
-from rpcgen_py.commands import KEY_FILE, PROTECTIONS, OneLineErrorParser, add_server_tls, server_tls
+from rpcgen_py.cmdline import KEY_FILE, PROTECTIONS, OneLineErrorParser, add_server_tls, server_tls
 from rpcgen_py.errors import AuthStat, ConnectError, RpcError
 from rpcgen_py.telemetry import LogCalls, SlowCalls
 

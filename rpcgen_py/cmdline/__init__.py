@@ -1,1 +1,59 @@
-"""The parser, options and output that all commands share."""
+"""The parser, options and output that all our commands share, and that yours can use.
+
+    parser = OneLineErrorParser(prog="greet", description="Greet someone.")
+    add_credentials(parser)
+    add_client_tls(parser, "GREET")
+    options = parser.parse_args()
+    auth = credentials(options, service="greet@localhost")
+    connection = connect("tcp://localhost:4000", auth=auth, tls=client_tls(options))
+
+The package `calc` is a complete example. Each name is imported on first use.
+"""
+
+from typing import TYPE_CHECKING
+
+from _sunrpc_kv_lazy import export_lazily
+
+if TYPE_CHECKING:
+    from rpcgen_py.cmdline.argument_parser import (
+        OneLineErrorParser as OneLineErrorParser,
+        add_option as add_option,
+        add_output_format as add_output_format,
+    )
+    from rpcgen_py.cmdline.argument_types import (
+        count as count,
+        count_up_to as count_up_to,
+        digits_in as digits_in,
+        path as path,
+        seconds as seconds,
+        seconds_or_zero as seconds_or_zero,
+        size as size,
+    )
+    from rpcgen_py.cmdline.auth_arguments import (
+        add_credentials as add_credentials,
+        credentials as credentials,
+    )
+    from rpcgen_py.cmdline.command_group import (
+        CommandGroup as CommandGroup,
+        Subcommand as Subcommand,
+        add_subcommands as add_subcommands,
+        discard_stdout as discard_stdout,
+        finish_command as finish_command,
+        is_closed_pipe as is_closed_pipe,
+    )
+    from rpcgen_py.cmdline.progress_line import progress as progress
+    from rpcgen_py.cmdline.tables import cell as cell, table as table
+    from rpcgen_py.cmdline.tls_arguments import (
+        add_client_tls as add_client_tls,
+        add_server_tls as add_server_tls,
+        client_tls as client_tls,
+        server_tls as server_tls,
+    )
+    from rpcgen_py.requirements import (
+        exit_unsupported_system as exit_unsupported_system,
+        install_command as install_command,
+    )
+    from rpcgen_py.runtime.auth.dh import KEY_FILE as KEY_FILE
+    from rpcgen_py.runtime.auth.kerberos import PROTECTIONS as PROTECTIONS
+
+export_lazily()

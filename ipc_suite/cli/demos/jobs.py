@@ -26,7 +26,7 @@ from ipc_suite.processes import CANNOT_RUN, CommandPipe, set_parent_death_signal
 from ipc_suite.supervisor import RestartPolicy, Supervisor
 from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
 from rpcgen_py.cmdline.argument_types import count, seconds
-from rpcgen_py.cmdline.progress import progress
+from rpcgen_py.cmdline.progress_line import progress
 
 if TYPE_CHECKING:
     from typing import TextIO

@@ -20,7 +20,7 @@ from ipc_suite.mutex import Condition
 from ipc_suite.named_object import clean
 from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
 from rpcgen_py.cmdline.argument_types import count_up_to, seconds
-from rpcgen_py.cmdline.progress import progress
+from rpcgen_py.cmdline.progress_line import progress
 
 if TYPE_CHECKING:
     import argparse

@@ -16,7 +16,7 @@ from ipc_suite.named_object import clean
 from ipc_suite.segment import SystemVSegment
 from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
 from rpcgen_py.cmdline.argument_types import count_up_to
-from rpcgen_py.cmdline.progress import progress
+from rpcgen_py.cmdline.progress_line import progress
 
 if TYPE_CHECKING:
     import argparse

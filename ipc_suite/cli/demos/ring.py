@@ -24,7 +24,7 @@ from ipc_suite.named_object import clean
 from ipc_suite.ring import MAX_SIZE, MIN_SIZE
 from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
 from rpcgen_py.cmdline.argument_types import count, size
-from rpcgen_py.cmdline.progress import progress
+from rpcgen_py.cmdline.progress_line import progress
 from rpcgen_py.cmdline.tables import table
 
 if TYPE_CHECKING:
