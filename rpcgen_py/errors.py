@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from rpcgen_py.pickling import PicklableError
 from rpcgen_py.runtime.errors import (
     AlreadyRegisteredError,
     AuthError,
@@ -53,6 +54,7 @@ __all__ = [
     "HostnameMismatchError",
     "IncompleteDataError",
     "NotSentError",
+    "PicklableError",
     "ProcedureUnavailableError",
     "ProgramMismatchError",
     "ProgramNotRegisteredError",

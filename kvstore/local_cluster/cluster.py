@@ -24,7 +24,7 @@ from kvstore.service.status import STATUS_PAGE
 from rpcgen_py.runtime.address import Address
 from rpcgen_py.runtime.errors import RpcError
 from rpcgen_py.runtime.rpcbind.client import Rpcbind, parse_universal
-from rpcgen_py.runtime.rpcbind.locate import PORT as RPCBIND_PORT
+from rpcgen_py.runtime.rpcbind.locate import RPCBIND_PORT
 from rpcgen_py.runtime.transport.listeners import bind
 
 if TYPE_CHECKING:

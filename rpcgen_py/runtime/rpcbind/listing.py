@@ -17,8 +17,8 @@ from rpcgen_py.runtime.errors import (
 from rpcgen_py.runtime.rpcbind.client import NETIDS, Rpcbind, user_rpcbind_address
 from rpcgen_py.runtime.rpcbind.locate import (
     MIN_TIMEOUT,
-    PORT,
     QUERY_TIMEOUT,
+    RPCBIND_PORT,
     SYSTEM_RPCBINDS,
     is_this_host,
     no_reply_error,
@@ -73,7 +73,7 @@ def _rpcbind_addresses(host: str, seconds: float) -> Iterator[Address]:
     if rpcbind is not None and rpcbind.transport == "unix":
         yield rpcbind
         return
-    rpcbind = rpcbind or Address("tcp", host, PORT)
+    rpcbind = rpcbind or Address("tcp", host, RPCBIND_PORT)
     ips = [host_of(address) for _, address in resolve(rpcbind, seconds=seconds)]
     yield from (Address("tcp", ip, rpcbind.port) for ip in ips)
     yield from (Address("udp", ip, rpcbind.port) for ip in ips)
@@ -111,7 +111,7 @@ def addresses_on(host: str, service: Service) -> tuple[Address, Address]:
     if service.netid not in NETIDS:
         raise ConnectError(f"this client does not have the transport {service.netid}")
     family = socket.AF_INET6 if service.netid.endswith("6") else socket.AF_INET
-    for host_family, host_address in resolve(Address("tcp", host, PORT)):
+    for host_family, host_address in resolve(Address("tcp", host, RPCBIND_PORT)):
         if host_family == family:
             ip = host_of(host_address)
             address = parse_registered_address(service.address, service.netid, ip)

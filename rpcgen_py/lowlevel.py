@@ -1,0 +1,108 @@
+"""Parts of the runtime, for programs that extend it. Most programs need only `rpcgen_py`.
+
+The store uses them to serve HTTP within the limits of an RPC server, to handle calls without
+decoding them, to build its own connections, and to share an entry in rpcbind among several nodes.
+They are close to the implementation, so they change more often than the names in `rpcgen_py`.
+Each name is imported on first use.
+"""
+
+from typing import TYPE_CHECKING
+
+from _sunrpc_kv_lazy import export_lazily
+
+if TYPE_CHECKING:
+    # Messages as bytes, and calls before they are decoded
+    from rpcgen_py.runtime.precomputed_headers import (
+        MARK_SIZE as MARK_SIZE,
+        PLAIN_SUCCESS as PLAIN_SUCCESS,
+    )
+    from rpcgen_py.runtime.program import null_procedure as null_procedure
+    from rpcgen_py.runtime.record_marking import (
+        LAST as LAST,
+        RecordError as RecordError,
+        RecordParser as RecordParser,
+    )
+    from rpcgen_py.runtime.server_call import Call as Call, ServerConnection as ServerConnection
+    from rpcgen_py.runtime.server_core import Handler as Handler, ServerCore as ServerCore
+    from rpcgen_py.runtime.transport.aio.server_stream import ServerStream as ServerStream
+
+    # Your own clients and connections
+    from rpcgen_py.runtime.client_core import ClientCore as ClientCore, PendingCall as PendingCall
+    from rpcgen_py.runtime.transport.aio.client_protocol import ClientProtocol as ClientProtocol
+    from rpcgen_py.runtime.transport.client import preload_client as preload_client
+    from rpcgen_py.runtime.transport.client_options import ConnectOptions as ConnectOptions
+    from rpcgen_py.runtime.transport.connection import (
+        ForkAware as ForkAware,
+        SignalSafeEvent as SignalSafeEvent,
+    )
+
+    # Sockets, also for other protocols
+    from rpcgen_py.runtime.transport.aio.server import ConnectionAcceptor as ConnectionAcceptor
+    from rpcgen_py.runtime.transport.aio.sockets import (
+        Receiver as Receiver,
+        connect_stream as connect_stream,
+        receive_buffer as receive_buffer,
+        resolve_async as resolve_async,
+        transport_peer as transport_peer,
+    )
+    from rpcgen_py.runtime.transport.listeners import (
+        BACKLOG as BACKLOG,
+        bind as bind,
+        listening_address as listening_address,
+        split_inherited as split_inherited,
+    )
+    from rpcgen_py.runtime.transport.sockets import (
+        MIN_PROGRESS as MIN_PROGRESS,
+        unacknowledged_bytes as unacknowledged_bytes,
+    )
+
+    # Limits of a server, and fairness among its clients
+    from rpcgen_py.runtime.rate_limited_log import RateLimitFilter as RateLimitFilter
+    from rpcgen_py.runtime.transport.aio.handlers import SMALL_CALL as SMALL_CALL
+    from rpcgen_py.runtime.transport.aio.turns import (
+        TIME_SLICE as TIME_SLICE,
+        TurnScheduler as TurnScheduler,
+    )
+    from rpcgen_py.runtime.transport.limits import (
+        TRUSTED as TRUSTED,
+        HandshakeQueue as HandshakeQueue,
+        LimitName as LimitName,
+        Limits as Limits,
+        MemoryQuota as MemoryQuota,
+        ServerOptions as ServerOptions,
+    )
+
+    # TLS and key files
+    from rpcgen_py.runtime.reloaded_files import is_mounted_secret as is_mounted_secret
+    from rpcgen_py.runtime.tls.session import (
+        TlsContexts as TlsContexts,
+        accept_tls as accept_tls,
+        client_contexts as client_contexts,
+        expiration_of as expiration_of,
+    )
+    from rpcgen_py.runtime.transport.aio.tls import (
+        AsyncPendingHandshake as AsyncPendingHandshake,
+        open_stream as open_stream,
+    )
+
+    # Single entries in rpcbind
+    from rpcgen_py.runtime.rpcbind.client import (
+        Rpcbind as Rpcbind,
+        format_universal_address as format_universal_address,
+        parse_universal as parse_universal,
+    )
+    from rpcgen_py.runtime.rpcbind.locate import (
+        RPCBIND_PORT as RPCBIND_PORT,
+        local_rpcbind as local_rpcbind,
+    )
+    from rpcgen_py.runtime.rpcbind.registration import (
+        CHECK_INTERVAL as CHECK_INTERVAL,
+        STOPPING_ERRORS as STOPPING_ERRORS,
+        already_registered_error as already_registered_error,
+        missing_entries as missing_entries,
+        probe as probe,
+        remove_stale_entry as remove_stale_entry,
+        unregister as unregister,
+    )
+
+export_lazily()
