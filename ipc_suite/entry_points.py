@@ -13,7 +13,7 @@ from typing import NoReturn
 def main() -> int:
     """Run `ipc_suite`; return its exit code."""
     if sys.platform != "linux":
-        from rpcgen_py.requirements import exit_unsupported_system
+        from rpcgen_py.cmdline import exit_unsupported_system
 
         exit_unsupported_system("ipc_suite", "Linux")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -33,7 +33,7 @@ def main() -> int:
     except ModuleNotFoundError as error:
         if error.name != "PIL":
             raise
-        from rpcgen_py.requirements import install_command
+        from rpcgen_py.cmdline import install_command
 
         command = install_command("pictures")
         sys.stderr.write(f"ipc_suite: the Python package {error.name} is missing; run: {command}\n")

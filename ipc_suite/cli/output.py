@@ -7,7 +7,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any
 
-from rpcgen_py.cmdline.argument_parser import add_option
+from rpcgen_py.cmdline import add_option
 
 if TYPE_CHECKING:
     import argparse

@@ -8,10 +8,10 @@ from kvstore._generated import admin, kv
 from kvstore.client.error_mapping import check_reply, map_rpc_error
 from kvstore.client.members import is_local
 from kvstore.errors import InvalidRequestError
-from rpcgen_py.runtime.errors import RpcError, XdrError
+from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
-    from rpcgen_py.runtime.transport.connection import AsyncConnection, Connection
+    from rpcgen_py import AsyncConnection, Connection
 
 _LOGIN: Final = admin.ADMIN_V1.ADMIN_LOGIN
 

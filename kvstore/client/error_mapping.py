@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore import errors
 from kvstore._generated import kv
-from rpcgen_py.runtime.errors import (
+from rpcgen_py.errors import (
     AuthError,
     AuthStat,
     BadReplyError,

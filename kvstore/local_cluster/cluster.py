@@ -21,11 +21,9 @@ from kvstore.engine.cluster.peers.cluster_key import ClusterKeyError, default_ke
 from kvstore.errors import KvError
 from kvstore.local_cluster.directory import ClusterError, ClusterMismatchError, create_certificates
 from kvstore.service.status import STATUS_PAGE
-from rpcgen_py.runtime.address import Address
-from rpcgen_py.runtime.errors import RpcError
-from rpcgen_py.runtime.rpcbind.client import Rpcbind, parse_universal
-from rpcgen_py.runtime.rpcbind.locate import RPCBIND_PORT
-from rpcgen_py.runtime.transport.listeners import bind
+from rpcgen_py import Address
+from rpcgen_py.errors import RpcError
+from rpcgen_py.lowlevel import RPCBIND_PORT, Rpcbind, bind, parse_universal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -33,7 +31,7 @@ if TYPE_CHECKING:
 
     from kvstore.client.results import StatusReply
     from kvstore.local_cluster.directory import ClusterDirectory, LocalNode
-    from rpcgen_py.runtime.transport.connection import Connection
+    from rpcgen_py import Connection
 
 FIRST_PORT: Final = 9001
 MAX_NODES: Final = 9

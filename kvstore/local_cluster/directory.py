@@ -33,7 +33,7 @@ from kvstore.config import CLAIMED_MARKER, JOINING_MARKER, REMOVED_MARKER, state
 from kvstore.local_cluster.cluster_file import CLUSTER_FILE, read_ports, write_ports
 from kvstore.storage.directory import FILE_NAMES, IDENTITY, DirectoryLock
 from kvstore.storage.errors import DirectoryLockedError, directory_error_message
-from rpcgen_py.runtime.tls import TlsOptions
+from rpcgen_py import TlsOptions
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

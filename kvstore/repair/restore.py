@@ -59,7 +59,7 @@ from kvstore.storage.snapshots import SnapshotStore, cluster_of_snapshots
 from kvstore.storage.stored_log import SnapshotPoint
 from kvstore.storage.vfs import BINARY, OsFile, OsVfs
 from kvstore.storage.wal import Wal
-from rpcgen_py.runtime.errors import XdrError
+from rpcgen_py.errors import XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -7,7 +7,7 @@ import gc
 import resource
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from rpcgen_py.runtime.transport.listeners import BACKLOG
+from rpcgen_py.lowlevel import BACKLOG
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

@@ -25,7 +25,7 @@ from kvstore.engine.interface import future_callback
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import bounds
 from kvstore.service.in_process_calls import HEADER
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py import rate_limited_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

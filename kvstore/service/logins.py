@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from kvstore.service.accounts import Authenticator
     from kvstore.service.policy import AccountIdentity
     from kvstore.service.requests import Request
-    from rpcgen_py.runtime.context import Peer
-    from rpcgen_py.runtime.server_call import Call, ServerConnection
+    from rpcgen_py import Peer
+    from rpcgen_py.lowlevel import Call, ServerConnection
 
 
 class ConnectionLogins:

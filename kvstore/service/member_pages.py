@@ -15,7 +15,7 @@ from kvstore._generated import kv
 from kvstore.service.in_process_calls import HEADER
 from kvstore.service.procedures import STATUS
 from kvstore.service.status import STATUS_PAGE
-from rpcgen_py.runtime.errors import RpcError, XdrError
+from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
     from kvstore.engine.interface import Engine

@@ -24,15 +24,13 @@ from ipc_suite.cli.output import add_name_option, print_error, write_checks
 from ipc_suite.errors import IpcError
 from ipc_suite.processes import CANNOT_RUN, CommandPipe, set_parent_death_signal, shell_exit_code
 from ipc_suite.supervisor import RestartPolicy, Supervisor
-from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
-from rpcgen_py.cmdline.argument_types import count, seconds
-from rpcgen_py.cmdline.progress_line import progress
+from rpcgen_py.cmdline import add_option, add_output_format, count, progress, seconds
 
 if TYPE_CHECKING:
     from typing import TextIO
 
     from ipc_suite.channels.interface import MessageClient, MessageServer
-    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+    from rpcgen_py.cmdline import OneLineErrorParser
 
 
 def configure_pipeline(parser: OneLineErrorParser) -> None:

@@ -18,15 +18,13 @@ from ipc_suite.errors import ClosedError, IpcError, IpcTimeout, ObjectNotFoundEr
 from ipc_suite.fair_locks import FairSemaphore, ReadWriteLock
 from ipc_suite.mutex import Condition
 from ipc_suite.named_object import clean
-from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
-from rpcgen_py.cmdline.argument_types import count_up_to, seconds
-from rpcgen_py.cmdline.progress_line import progress
+from rpcgen_py.cmdline import add_option, add_output_format, count_up_to, progress, seconds
 
 if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable
 
-    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+    from rpcgen_py.cmdline import OneLineErrorParser
 
 _CHECK_INTERVAL: Final = 0.1
 

@@ -26,15 +26,14 @@ from ipc_suite.errors import (
     importing_for,
 )
 from ipc_suite.named_object import DIRECTORY, object_path
-from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
-from rpcgen_py.cmdline.argument_types import digits_in, seconds
+from rpcgen_py.cmdline import add_option, add_output_format, digits_in, seconds
 
 if TYPE_CHECKING:
     import argparse
     from collections.abc import Iterator
 
     from ipc_suite.channels.interface import MessageServer
-    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+    from rpcgen_py.cmdline import OneLineErrorParser
 
 
 _CHAT_TRANSPORT: Final = "datagram"

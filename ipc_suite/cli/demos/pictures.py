@@ -14,14 +14,12 @@ from ipc_suite.cli.output import print_error, write_json
 from ipc_suite.errors import IpcError
 from ipc_suite.named_object import clean
 from ipc_suite.segment import SystemVSegment
-from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
-from rpcgen_py.cmdline.argument_types import count_up_to
-from rpcgen_py.cmdline.progress_line import progress
+from rpcgen_py.cmdline import add_option, add_output_format, count_up_to, progress
 
 if TYPE_CHECKING:
     import argparse
 
-    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+    from rpcgen_py.cmdline import OneLineErrorParser
 
 _MODES: Final = {"1": "L", "L": "L", "P": "RGBA", "LA": "RGBA", "RGB": "RGB", "RGBA": "RGBA"}
 """Maps each supported Pillow image mode to the mode used for blurring."""

@@ -22,16 +22,13 @@ from ipc_suite.cli.output import print_error, write_json
 from ipc_suite.mutex import Condition
 from ipc_suite.named_object import clean
 from ipc_suite.ring import MAX_SIZE, MIN_SIZE
-from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
-from rpcgen_py.cmdline.argument_types import count, size
-from rpcgen_py.cmdline.progress_line import progress
-from rpcgen_py.cmdline.tables import table
+from rpcgen_py.cmdline import add_option, add_output_format, count, progress, size, table
 
 if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable
 
-    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+    from rpcgen_py.cmdline import OneLineErrorParser
 
 
 _MAX_COMPARISON_SECONDS: Final = 5.0

@@ -14,14 +14,13 @@ from ipc_suite.cli.output import print_error, write_items
 from ipc_suite.errors import IpcError
 from ipc_suite.mapped_database import MappedDatabase
 from ipc_suite.record_file import RecordFile
-from rpcgen_py.cmdline.argument_parser import add_option, add_output_format
-from rpcgen_py.cmdline.argument_types import size
+from rpcgen_py.cmdline import add_option, add_output_format, size
 
 if TYPE_CHECKING:
     import argparse
     from multiprocessing.queues import SimpleQueue
 
-    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+    from rpcgen_py.cmdline import OneLineErrorParser
 
 RECORD_ACTIONS: Final = {
     "set": ("set the value of a key", "set colour blue"),

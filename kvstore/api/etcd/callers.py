@@ -21,8 +21,7 @@ from kvstore.api.etcd.translation import (
 from kvstore.engine.cluster.peers.addresses import is_loopback
 from kvstore.service.in_process_calls import HEADER, complete, pass_result
 from kvstore.service.policy import AccountIdentity, log_denial
-from rpcgen_py.runtime.context import Identity
-from rpcgen_py.runtime.transport.aio.handlers import DeferredReply
+from rpcgen_py import DeferredReply, Identity
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
@@ -30,7 +29,7 @@ if TYPE_CHECKING:
     from kvstore.api.http.jobs import Job
     from kvstore.api.http.requests import HttpRequest
     from kvstore.service.kv_service import KvService
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py import Peer
 
 LEADER_TIMEOUT: Final = 7.0
 """Seconds for which a call waits for a leader, as in etcd."""

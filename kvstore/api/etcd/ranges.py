@@ -29,7 +29,7 @@ from kvstore.api.etcd.translation import (
 )
 from kvstore.mvcc.ranges import count_op, has_filters, merge_items, sort_items
 from kvstore.service.in_process_calls import HEADER
-from rpcgen_py.runtime.transport.aio.handlers import SMALL_CALL
+from rpcgen_py.lowlevel import SMALL_CALL
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -10,14 +10,14 @@ from kvstore._generated import kv
 from kvstore.item import to_int64
 from kvstore.mvcc.command_results import items_size
 from kvstore.mvcc.ranges import FIRST_PAGE, count_op
-from rpcgen_py.pickling import PicklableError
+from rpcgen_py.errors import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
 
     from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
-    from rpcgen_py.runtime.context import Identity
+    from rpcgen_py import Identity
 
 MAX_RESPONSE: Final = 64 << 20
 """Maximum number of bytes of the items in a response, which may span many pages or polls."""

@@ -16,10 +16,15 @@ from typing import TYPE_CHECKING, Final, cast
 from kvstore.api.http.messages import OUTPUT_STEP
 from kvstore.api.http.quotas import ConnectionShare
 from kvstore.api.http.requests import OpenRequests
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.transport.aio.sockets import Receiver, receive_buffer, transport_peer
-from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE
-from rpcgen_py.runtime.transport.sockets import MIN_PROGRESS, unacknowledged_bytes
+from rpcgen_py import rate_limited_logger
+from rpcgen_py.lowlevel import (
+    MIN_PROGRESS,
+    TIME_SLICE,
+    Receiver,
+    receive_buffer,
+    transport_peer,
+    unacknowledged_bytes,
+)
 
 if TYPE_CHECKING:
     import asyncio
@@ -27,7 +32,7 @@ if TYPE_CHECKING:
 
     from kvstore.api.http.quotas import ServerQuotas
     from kvstore.api.http.requests import Framing, Handler, HttpRequest
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py import Peer
 
 log = rate_limited_logger(__name__)
 

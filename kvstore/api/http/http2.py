@@ -22,7 +22,7 @@ from kvstore.api.http.messages import (
     split_output,
     text_response,
 )
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py import rate_limited_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable

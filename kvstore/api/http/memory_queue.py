@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from rpcgen_py.runtime.transport.limits import MemoryQuota
+    from rpcgen_py.lowlevel import MemoryQuota
 
 TIMEOUT: Final = 1.0
 """Seconds without any progress after which a response gets its memory, even if that evicts."""

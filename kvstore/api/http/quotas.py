@@ -13,16 +13,14 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from kvstore.api.http.memory_queue import MemoryQueue
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.transport.aio.handlers import SMALL_CALL
-from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE, TurnScheduler
-from rpcgen_py.runtime.transport.limits import MemoryQuota
+from rpcgen_py import rate_limited_logger
+from rpcgen_py.lowlevel import SMALL_CALL, TIME_SLICE, MemoryQuota, TurnScheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from rpcgen_py.runtime.context import Peer
-    from rpcgen_py.runtime.transport.limits import LimitName, Limits
+    from rpcgen_py import Peer
+    from rpcgen_py.lowlevel import LimitName, Limits
 
 log = rate_limited_logger(__name__)
 

@@ -18,14 +18,14 @@ from kvstore.api.http.messages import (
     HttpResponse,
     text_response,
 )
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.transport.aio.handlers import SMALL_CALL
+from rpcgen_py import rate_limited_logger
+from rpcgen_py.lowlevel import SMALL_CALL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from kvstore.api.http.quotas import ConnectionShare
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py import Peer
 
 log = rate_limited_logger(__name__)
 

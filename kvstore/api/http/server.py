@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING, Final
 from kvstore.api.http.connection import HttpConnection
 from kvstore.api.http.http1 import Http1
 from kvstore.api.http.quotas import ServerQuotas
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.tls.session import accept_tls
-from rpcgen_py.runtime.transport.aio.server import ConnectionAcceptor
-from rpcgen_py.runtime.transport.aio.tls import AsyncPendingHandshake
-from rpcgen_py.runtime.transport.limits import HandshakeQueue
-from rpcgen_py.runtime.transport.listeners import bind
+from rpcgen_py import rate_limited_logger
+from rpcgen_py.lowlevel import (
+    AsyncPendingHandshake,
+    ConnectionAcceptor,
+    HandshakeQueue,
+    accept_tls,
+    bind,
+)
 
 try:
     from kvstore.api.http.http2 import Http2
@@ -28,9 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kvstore.api.http.requests import Framing, Handler, OpenRequests
-    from rpcgen_py.runtime.address import Address
-    from rpcgen_py.runtime.tls.session import TlsContexts
-    from rpcgen_py.runtime.transport.limits import LimitName, Limits
+    from rpcgen_py import Address
+    from rpcgen_py.lowlevel import LimitName, Limits, TlsContexts
 
 log = rate_limited_logger(__name__)
 

@@ -17,7 +17,7 @@ from kvstore.api.nfs.store import InProcessCall
 from kvstore.mvcc.command_results import RequestError
 
 if TYPE_CHECKING:
-    from rpcgen_py.runtime.context import Context
+    from rpcgen_py import Context
 
 FAILOVER_TIME: Final = 1.0
 """Seconds that a client is assumed to wait for a reply before it silently moves to another node."""

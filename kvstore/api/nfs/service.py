@@ -17,8 +17,8 @@ from kvstore.api.nfs.volume import Volume
 from kvstore.api.nfs.write_back_cache import CachedFile, NfsError
 from kvstore.mvcc.command_results import RequestError
 from kvstore.service.policy import log_denial
-from rpcgen_py.runtime.errors import AuthStat
-from rpcgen_py.runtime.xdr import linked_list
+from rpcgen_py import linked_list
+from rpcgen_py.errors import AuthStat
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from kvstore.api.nfs.late_calls import ArrivedCall
     from kvstore.api.nfs.store import Caller
     from kvstore.service.kv_service import KvService
-    from rpcgen_py.runtime.context import Context, Identity
-    from rpcgen_py.runtime.program import Procedure as AnyProcedure
+    from rpcgen_py import Context, Identity
+    from rpcgen_py import Procedure as AnyProcedure
 
     Procedure = Callable[[Any, Any, Any], Coroutine[Any, Any, Any]]
 

@@ -28,7 +28,7 @@ from kvstore.service.in_process_calls import HEADER, call_procedure
 from kvstore.service.policy import Policy
 from kvstore.service.procedures import single_key_range
 from kvstore.service.requests import AuthorisedIdentity
-from rpcgen_py.runtime.context import Context, Identity, Peer
+from rpcgen_py import Context, Identity, Peer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from kvstore.api.nfs.duplicate_requests import ChangeCall
     from kvstore.api.nfs.store import Caller, VolumeStore
     from kvstore.api.nfs.write_back_cache import Client
-    from rpcgen_py.runtime.context import Context
+    from rpcgen_py import Context
 
 Status: Final = nfs3.nfsstat3
 

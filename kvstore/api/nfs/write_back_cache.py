@@ -45,7 +45,7 @@ from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import prefix_end
 from kvstore.service.policy import Operation
 from kvstore.service.procedures import single_key_range
-from rpcgen_py.pickling import PicklableError
+from rpcgen_py.errors import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 if TYPE_CHECKING:
-    from rpcgen_py.runtime.tls import TlsOptions
+    from rpcgen_py import TlsOptions
 
 
 class EtcdOptions(Struct, frozen=True, kw_only=True):

@@ -22,7 +22,7 @@ from pyqwest import Headers, HTTPTransport, ReadError, StreamError, StreamErrorC
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
-from rpcgen_py.runtime.tls import TlsOptions
+from rpcgen_py import TlsOptions
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Awaitable

@@ -17,8 +17,10 @@ from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from rpcgen_py.runtime.context import Peer  # noqa: TC001 (for msgspec)
-from rpcgen_py.runtime.tls import TlsOptions  # noqa: TC001 (for msgspec)
+from rpcgen_py import (
+    Peer,  # noqa: TC001 (for msgspec)
+    TlsOptions,  # noqa: TC001 (for msgspec)
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -21,9 +21,7 @@ from kvstore.hotcache.layout import cache_key_prefix, split_cache_key
 from kvstore.mvcc.command_results import RequestError
 from kvstore.service.policy import Operation
 from kvstore.service.procedures import single_key_range
-from rpcgen_py.runtime.precomputed_headers import PLAIN_SUCCESS
-from rpcgen_py.runtime.record_marking import LAST
-from rpcgen_py.runtime.server_core import Call, ServerConnection, ServerCore
+from rpcgen_py.lowlevel import LAST, PLAIN_SUCCESS, Call, ServerConnection, ServerCore
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,7 +29,7 @@ if TYPE_CHECKING:
     from kvstore.hotcache.layout import Hit
     from kvstore.hotcache.reader import PublishedState, SegmentReader
     from kvstore.service.policy import Policy
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py import Peer
 
 _unpack_call = Struct(">IIIII").unpack_from
 _GET_CALL: Final = (0, 2, kv.KV_V1.program, kv.KV_V1.number, 2)

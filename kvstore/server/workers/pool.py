@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from kvstore.engine.interface import Engine
     from kvstore.server.options import KvdOptions
     from kvstore.service.kv_service import KvService
-    from rpcgen_py.runtime.transport.aio.server import AsyncServer
+    from rpcgen_py import AsyncServer
 
 log = logging.getLogger(__name__)
 

@@ -14,18 +14,14 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvstore._generated import admin
 from kvstore.server.workers.channel import OpenRelay
-from rpcgen_py.runtime.context import Identity
-from rpcgen_py.runtime.precomputed_headers import MARK_SIZE
-from rpcgen_py.runtime.program import null_procedure
-from rpcgen_py.runtime.record_marking import LAST, RecordError, RecordParser
-from rpcgen_py.runtime.server_core import Call
-from rpcgen_py.runtime.transport.aio.handlers import DeferredReply
+from rpcgen_py import DeferredReply, Identity
+from rpcgen_py.lowlevel import LAST, MARK_SIZE, Call, RecordError, RecordParser, null_procedure
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kvstore.server.workers.hot_gets import HotGets
-    from rpcgen_py.runtime.server_core import ServerConnection
+    from rpcgen_py.lowlevel import ServerConnection
 
 log = logging.getLogger(__name__)
 

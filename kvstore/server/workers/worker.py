@@ -38,7 +38,7 @@ from kvstore.service.policy import Policy, parse_policy
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from rpcgen_py.runtime.transport.aio.server import AsyncServer
+    from rpcgen_py import AsyncServer
 
 log = logging.getLogger(__name__)
 

@@ -28,14 +28,14 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import structs
 
 from kvstore.hotcache.inspector import ROUND_SECONDS, hottest
-from rpcgen_py.runtime.context import Identity
+from rpcgen_py import Identity
 
 if TYPE_CHECKING:
     from kvstore.api.http.requests import HttpRequest
     from kvstore.engine.interface import Engine
     from kvstore.hotcache.inspector import HotKey
     from kvstore.service.kv_service import KvService
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py import Peer
 
 MAX_KEYS: Final = 10
 """Maximum number of keys to show."""

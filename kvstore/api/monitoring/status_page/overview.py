@@ -15,8 +15,8 @@ from kvstore.engine.results import MemberView, spare_voters
 from kvstore.memory import resident_bytes
 from kvstore.service.procedures import MEMBER_LIST, STATUS
 from kvstore.service.status import STATUS_PAGE, package_version
-from rpcgen_py.runtime.address import parse_address
-from rpcgen_py.runtime.errors import RpcError, XdrError
+from rpcgen_py import parse_address
+from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

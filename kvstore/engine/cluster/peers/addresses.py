@@ -6,7 +6,7 @@ import ipaddress
 from functools import lru_cache
 
 from kvstore._generated import kv
-from rpcgen_py.runtime.address import parse_address
+from rpcgen_py import parse_address
 
 
 def member_address(text: str) -> str:

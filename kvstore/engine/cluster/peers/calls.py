@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PROCEDURES
-from rpcgen_py.runtime.errors import NotSentError, RpcError, XdrError
+from rpcgen_py.errors import NotSentError, RpcError, XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from kvstore.engine.cluster.peers.connection import PeerConnection
     from kvstore.engine.cluster.peers.link import MemberChannel
     from kvstore.engine.cluster.replica.interfaces import HashedRange, SnapshotChunk
-    from rpcgen_py.runtime.client_core import PendingCall
-    from rpcgen_py.runtime.program import Procedure
+    from rpcgen_py import Procedure
+    from rpcgen_py.lowlevel import PendingCall
 
 log = logging.getLogger(__name__)
 

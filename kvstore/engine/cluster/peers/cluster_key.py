@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.config import state_directory
 from kvstore.storage.vfs import OsVfs
-from rpcgen_py.runtime.reloaded_files import is_mounted_secret
+from rpcgen_py.lowlevel import is_mounted_secret
 
 if TYPE_CHECKING:
     from pathlib import Path

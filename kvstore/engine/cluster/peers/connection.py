@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.handshake import HandshakeError, Initiator
 from kvstore.engine.cluster.replica.options import MAX_INFLIGHT_BYTES
-from rpcgen_py.runtime.client_core import ClientCore
-from rpcgen_py.runtime.errors import (
+from rpcgen_py.errors import (
     AuthError,
     ConnectionLostError,
     HostnameMismatchError,
@@ -20,18 +19,14 @@ from rpcgen_py.runtime.errors import (
     ReplyError,
     ReplyTimeout,
 )
-from rpcgen_py.runtime.transport.aio.link import ClientProtocol
-from rpcgen_py.runtime.transport.aio.sockets import connect_stream
-from rpcgen_py.runtime.transport.aio.tls import open_stream
+from rpcgen_py.lowlevel import ClientCore, ClientProtocol, connect_stream, open_stream
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kvstore.engine.cluster.peers.handshake import HandshakeRules
-    from rpcgen_py.runtime.address import Address
-    from rpcgen_py.runtime.client_core import PendingCall
-    from rpcgen_py.runtime.program import Procedure
-    from rpcgen_py.runtime.tls.session import TlsContexts
+    from rpcgen_py import Address, Procedure
+    from rpcgen_py.lowlevel import PendingCall, TlsContexts
 
 Result = TypeVar("Result")
 

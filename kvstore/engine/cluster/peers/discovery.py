@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import STEP_TIMEOUT, PeerConnection
 from kvstore.engine.cluster.peers.handshake import ClusterKeyMismatchError, HandshakeError
-from rpcgen_py.runtime.address import parse_address
-from rpcgen_py.runtime.errors import RpcError, XdrError
+from rpcgen_py import parse_address
+from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PROCEDURES
 from kvstore.engine.cluster.peers.handshake import ACCEPTED, HandshakeResult
-from rpcgen_py.runtime.errors import RpcError, XdrError
+from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PROCEDURES, STEP_TIMEOUT, PeerConnection
 from kvstore.engine.cluster.peers.handshake import HandshakeError
-from rpcgen_py.runtime.address import parse_address
-from rpcgen_py.runtime.errors import NotSentError, ReplyError, RpcError, XdrError
+from rpcgen_py import parse_address
+from rpcgen_py.errors import NotSentError, ReplyError, RpcError, XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,10 +12,9 @@ from kvstore.engine.cluster.peers.handshake import KEY_MISMATCH, HandshakeResult
 from kvstore.engine.cluster.peers.peers import member_update_change
 from kvstore.engine.cluster.replica.interfaces import HashedRange
 from kvstore.mvcc.command_results import RequestError
-from rpcgen_py.runtime.address import parse_address
-from rpcgen_py.runtime.errors import AuthError, AuthStat, RemoteSystemError
-from rpcgen_py.runtime.generated import NO_REPLY
-from rpcgen_py.runtime.transport.limits import TRUSTED
+from rpcgen_py import NO_REPLY, parse_address
+from rpcgen_py.errors import AuthError, AuthStat, RemoteSystemError
+from rpcgen_py.lowlevel import TRUSTED
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
         NodeInterface,
     )
     from kvstore.engine.cluster.peers.peers import Peers
-    from rpcgen_py.runtime.context import Context, Peer
+    from rpcgen_py import Context, Peer
 
 log = logging.getLogger(__name__)
 

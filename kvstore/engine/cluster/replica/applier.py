@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from kvstore._generated import raft
 from kvstore.engine.cluster.replica.interfaces import unknown_format_error
 from kvstore.mvcc.log_commands import UnknownCommandError
-from rpcgen_py.runtime.errors import XdrError
+from rpcgen_py.errors import XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

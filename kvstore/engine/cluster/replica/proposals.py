@@ -42,7 +42,7 @@ from kvstore.mvcc.log_commands import (
 )
 from kvstore.raft.errors import InvariantError, ProposalDroppedError
 from kvstore.raft.state import Role
-from rpcgen_py.runtime.errors import XdrError
+from rpcgen_py.errors import XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
