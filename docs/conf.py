@@ -25,7 +25,8 @@ include_patterns = [
 ]
 exclude_patterns = ["build", "tests/*/**", ".*"]
 # Examples of .x files are highlighted as C, but their lines that begin with `%` are not valid C.
-suppress_warnings = ["misc.highlighting_failure"]
+# `RpcError` is in both `rpcgen_py` and `rpcgen_py.errors`, and a link may lead to either.
+suppress_warnings = ["misc.highlighting_failure", "ref.python"]
 
 smartquotes = False  # it would turn the two hyphens of an option into a dash
 

@@ -19,6 +19,7 @@ import inspect
 import signal
 import sys
 import threading
+from collections.abc import Callable  # noqa: TC003 (`help` evaluates a struct's annotations)
 from enum import Enum
 from functools import partial
 from sys import getrefcount
@@ -28,12 +29,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 import msgspec
 
+from rpcgen_py.runtime.server_call import Call  # noqa: TC001
 from rpcgen_py.runtime.transport.aio.turns import TurnScheduler
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
+    from collections.abc import Awaitable, Coroutine, Generator, Iterable
 
-    from rpcgen_py.runtime.server_core import Call, Dispatcher
+    from rpcgen_py.runtime.server_core import Dispatcher
     from rpcgen_py.runtime.transport.limits import Limits
 
 T = TypeVar("T")
