@@ -8,7 +8,7 @@ Each name is imported on first use.
 
 from typing import TYPE_CHECKING
 
-from _sunrpc_kv_lazy import export_lazily
+from rpcgen_py.lazy_names import export_lazily
 
 if TYPE_CHECKING:
     # Messages as bytes, and calls before they are decoded

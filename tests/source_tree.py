@@ -7,7 +7,7 @@ from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[1]
 DIRECTORIES = ("calc", "deploy", "interfaces", "ipc_suite", "kvstore", "rpcgen_py")
-FILES = ("LICENSE", "README.md", "_sunrpc_kv_lazy.py", "pyproject.toml")
+FILES = ("LICENSE", "README.md", "pyproject.toml")
 
 
 def copy_source(directory: Path) -> Path:

@@ -12,7 +12,7 @@ The package `calc` is a complete example. Each name is imported on first use.
 
 from typing import TYPE_CHECKING
 
-from _sunrpc_kv_lazy import export_lazily
+from rpcgen_py.lazy_names import export_lazily
 
 if TYPE_CHECKING:
     from rpcgen_py.cmdline.argument_parser import (

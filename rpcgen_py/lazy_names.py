@@ -6,8 +6,6 @@ A module lists each name once, in a form that type checkers and editors understa
         from kvstore.item import Item as Item
 
     export_lazily()
-
-This file is outside the packages, so that `ipc_suite` can use it without loading `rpcgen_py`.
 """
 
 from __future__ import annotations
