@@ -20,7 +20,7 @@ import pytest
 from tests.calc.servers import running
 from tests.kvstore.cluster import within
 from tests.network_namespaces import READY_WITHIN, PrivateHost, command, first_line, stop
-from tests.rpcgen_py.messages.calc import CALC, call, reply
+from tests.rpcgen_py.capture.calc import CALC, call, reply
 from tests.rpcgen_py.runtime.wire.messages import record
 
 

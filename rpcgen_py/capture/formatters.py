@@ -6,19 +6,19 @@ import base64
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
-from rpcgen_py.dynamic.json_values import dumps, loads
-from rpcgen_py.messages.decoder import (
+from rpcgen_py.capture.decoder import (
     NOTHING,
     DecodedCall,
     DecodingProblem,
     RecordedMessage,
     TrafficFlow,
 )
+from rpcgen_py.dynamic.json_values import dumps, loads
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from rpcgen_py.messages.decoder import DecodedReply, Event, Message, Value
+    from rpcgen_py.capture.decoder import DecodedReply, Event, Message, Value
 
 
 def message_to_text(message: Message) -> str:

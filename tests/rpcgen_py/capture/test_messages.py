@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from rpcgen_py.compiler.frontend import load
-from rpcgen_py.messages.decoder import (
+from rpcgen_py.capture.decoder import (
     DecodedCall,
     DecodedReply,
     DecodingProblem,
@@ -17,15 +16,16 @@ from rpcgen_py.messages.decoder import (
     RecordedMessage,
     TrafficFlow,
 )
-from rpcgen_py.messages.formatters import message_to_dict
-from rpcgen_py.messages.forwarder import Recorder
+from rpcgen_py.capture.formatters import message_to_dict
+from rpcgen_py.capture.forwarder import Recorder
+from rpcgen_py.compiler.frontend import load
 from rpcgen_py.runtime._generated.rpc_msg import opaque_auth, pack_opaque_auth
 from rpcgen_py.runtime._generated.rpcsec_gss import (
     rpc_gss_cred,
     rpc_gss_integ_data,
     rpc_gss_proc,
 )
-from tests.rpcgen_py.messages.calc import CALC, call, reply
+from tests.rpcgen_py.capture.calc import CALC, call, reply
 from tests.rpcgen_py.runtime.wire.messages import record
 
 LARGE_SIZE = 16_000_000

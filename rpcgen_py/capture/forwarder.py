@@ -13,7 +13,7 @@ import sys
 from time import monotonic, time
 from typing import TYPE_CHECKING, Any, Final
 
-from rpcgen_py.messages.decoder import (
+from rpcgen_py.capture.decoder import (
     DecodedCall,
     DecodedReply,
     DecodingProblem,
@@ -32,7 +32,7 @@ from rpcgen_py.runtime.transport.sockets import peer_of, resolve, set_up_stream
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Sequence
 
-    from rpcgen_py.messages.decoder import Programs
+    from rpcgen_py.capture.decoder import Programs
     from rpcgen_py.runtime.address import Address, Transport
 
 if sys.platform == "win32":

@@ -11,14 +11,14 @@ import binascii
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from rpcgen_py.messages.decoder import DecodingProblem, RecordedMessage, TrafficFlow
-from rpcgen_py.messages.formatters import read_trace
+from rpcgen_py.capture.decoder import DecodingProblem, RecordedMessage, TrafficFlow
+from rpcgen_py.capture.formatters import read_trace
 from rpcgen_py.runtime.record_marking import RecordError, RecordParser
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from rpcgen_py.messages.decoder import Event
+    from rpcgen_py.capture.decoder import Event
 
     IsValid = Callable[[bytes], bool]
     """Returns whether bytes encode a value of the expected type."""
