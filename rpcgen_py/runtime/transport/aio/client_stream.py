@@ -19,6 +19,7 @@ from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.aio.link import AsyncLink
 from rpcgen_py.runtime.transport.aio.sockets import connect_stream
 from rpcgen_py.runtime.transport.aio.tls import open_stream
+from rpcgen_py.runtime.transport.client_lifecycle import Lifecycle
 from rpcgen_py.runtime.transport.client_options import (
     Backoff,
     expecting_reply,
@@ -31,7 +32,6 @@ from rpcgen_py.runtime.transport.connection import (
     close_unreferenced,
     pack_arguments,
 )
-from rpcgen_py.runtime.transport.lifecycle import Lifecycle
 
 if TYPE_CHECKING:
     import socket

@@ -22,6 +22,7 @@ from rpcgen_py.runtime.errors import (
 )
 from rpcgen_py.runtime.program import GeneratedAsyncServer
 from rpcgen_py.runtime.transport.blocking.link import Link
+from rpcgen_py.runtime.transport.client_lifecycle import Lifecycle
 from rpcgen_py.runtime.transport.client_options import (
     Backoff,
     expecting_reply,
@@ -35,7 +36,6 @@ from rpcgen_py.runtime.transport.connection import (
     close_unreferenced,
 )
 from rpcgen_py.runtime.transport.happy_eyeballs import connect_stream
-from rpcgen_py.runtime.transport.lifecycle import Lifecycle
 from rpcgen_py.runtime.transport.sockets import DONT_WAIT, reraise_signal_error
 
 if TYPE_CHECKING:

@@ -20,8 +20,8 @@ from rpcgen_py.runtime.errors import (
 )
 from rpcgen_py.runtime.precomputed_headers import MARK_SIZE
 from rpcgen_py.runtime.record_marking import RecordError, SplitRecord
+from rpcgen_py.runtime.transport.client_lifecycle import LARGE_TRANSFER, LinkBase
 from rpcgen_py.runtime.transport.connection import INTERRUPTED, WAKE_TIMEOUT, ConnectionLock
-from rpcgen_py.runtime.transport.lifecycle import LARGE_TRANSFER, LinkBase
 from rpcgen_py.runtime.transport.sockets import (
     DONT_WAIT,
     READABLE,

@@ -23,7 +23,7 @@ from rpcgen_py.runtime.transport.aio import server_stream as asyncio_server_stre
 from rpcgen_py.runtime.transport.aio.server_stream import ServerStream
 from rpcgen_py.runtime.transport.blocking import link as blocking_link
 from rpcgen_py.runtime.transport.blocking.server_stream import ThreadedServerStream
-from rpcgen_py.runtime.transport.lifecycle import Keepalive
+from rpcgen_py.runtime.transport.client_lifecycle import Keepalive
 from rpcgen_py.runtime.transport.sockets import (
     MIN_PROGRESS,
     READABLE,
