@@ -176,7 +176,8 @@ class Lifecycle(Generic[L]):
 
     @property
     def _links(self) -> list[L]:
-        return self._retired if self._link is None else [self._link, *self._retired]
+        """All links. The current one is last, as closing it waits for threads on the others."""
+        return self._retired if self._link is None else [*self._retired, self._link]
 
     @property
     def must_reconnect(self) -> bool:
