@@ -5,6 +5,7 @@ It opens links as `Lifecycle` decides, and retries calls. A `Link` sends and rec
 
 from __future__ import annotations
 
+import socket
 import threading
 from contextlib import suppress
 from functools import partial
@@ -39,8 +40,6 @@ from rpcgen_py.runtime.transport.happy_eyeballs import connect_stream
 from rpcgen_py.runtime.transport.sockets import DONT_WAIT, reraise_signal_error
 
 if TYPE_CHECKING:
-    import socket
-
     from rpcgen_py.runtime.client_core import PendingCall
     from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.server_core import Handler, ServerCore
@@ -68,6 +67,9 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
     _one_way_count = 0
     """Number of one-way calls sent."""
 
+    _new_socket: socket.socket | None = None
+    """The socket of the next link, during its TLS handshake."""
+
     _is_running_on_connect = False
 
     def __init__(self, settings: ClientSettings) -> None:
@@ -79,6 +81,8 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
         self._connection_lock = ConnectionLock(self._on_interrupt)
         self.reconnect_lock = threading.Lock()
         self._is_running_on_connect = False
+        if self._new_socket is not None:
+            self._new_socket.close()
         super().after_fork()
 
     def _call(self, procedure: Procedure[..., R], args: bytes, now: float, seconds: float) -> R:
@@ -114,6 +118,9 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
 
     def close(self) -> None:
         self._core.closed = True
+        if (sock := self._new_socket) is not None:
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)  # wakes the thread that connects
         for link in self._links:
             link.close()
 
@@ -228,11 +235,14 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
             if settings.tls is not None:
                 from rpcgen_py.runtime.transport.blocking.tls import start_tls
 
+                self._new_socket = sock
                 sock = start_tls(sock, settings.address, settings.tls, settings.program, deadline)
             link = self._link = Link(settings, sock, self._connection_lock, on_end)
         except BaseException:
             sock.close()
             raise
+        finally:
+            self._new_socket = None
         if self._core.closed:  # by another thread, which has missed this link
             link.close()
             return
