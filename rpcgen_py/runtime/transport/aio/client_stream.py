@@ -193,8 +193,9 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncConnection):
 
     def _finish_connecting(self, connecting: asyncio.Task[None]) -> None:
         self._connecting = None
-        error = None if connecting.cancelled() else connecting.exception()
-        if error is None:
+        if connecting.cancelled():  # by `close`, or because the event loop is ending
+            return
+        if (error := connecting.exception()) is None:
             self._backoff = Backoff()
         if self._reconnect_later() and error is not None:
             log.warning("%s; trying again", error)

@@ -114,3 +114,23 @@ def test_program_exits_without_warnings(transport: str, tmp_path: Path) -> None:
             check=False,
         )
     assert (process.stderr, process.returncode) == ("", 0)
+
+
+def test_cancelled_reconnect_does_not_start_again() -> None:
+    """Cancel all tasks, as `asyncio.run` does. A later one would never end, and block all calls."""
+
+    async def use(server: Any, address: str) -> None:
+        async with rpcgen_py.connect_async(
+            address, on_connect=lambda client: client.serve(AsyncService()), wait_for_ready=True
+        ):
+            server.stop()
+            while not (tasks := asyncio.all_tasks() - {asyncio.current_task()}):  # noqa: ASYNC110 (there is no event)
+                await asyncio.sleep(0.01)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+            await asyncio.sleep(0.3)  # longer than the first pause between reconnects
+            assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    with serving() as (server, _, address):
+        asyncio.run(use(server, address))
