@@ -1,1 +1,1 @@
-"""Clients and servers for asyncio and uvloop. `blocking` has the same files for threads."""
+"""Clients and servers for asyncio and uvloop. `blocking` has their twins for threads."""

@@ -1,1 +1,1 @@
-"""Clients and servers on blocking sockets and threads. `aio` has the same files for asyncio."""
+"""Clients and servers on blocking sockets and threads. `aio` has their twins for asyncio."""
