@@ -12,6 +12,7 @@ and client keys, so the volume itself checks the policy.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from time import monotonic, time
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -21,6 +22,7 @@ from msgspec.structs import replace
 from kvstore._generated import kv
 from kvstore.engine.cluster.peers.addresses import is_loopback
 from kvstore.engine.errors import NodeError
+from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import FILES_NAMESPACE
 from kvstore.mvcc.leases import leases_of_puts
 from kvstore.service.forwarding import AUTHORISED, policy_extension
@@ -259,9 +261,19 @@ class VolumeStore:
                     is_retry = True
                     await asyncio.sleep(_RETRY_PAUSE)
                 else:
-                    return result.commit.revision if result.succeeded else 0
+                    break
         finally:
             del self._unanswered[number]
+        revision: int = result.commit.revision if result.succeeded else 0
+        await self._wait_until_applied(revision)
+        return revision
+
+    async def _wait_until_applied(self, revision: int) -> None:
+        """Wait until this node has a revision. Before that, a follower does not know its time."""
+        if self.engine.local_data().state_machine.revision < revision:
+            call = InProcessCall(wait_deadline=monotonic() + _READ_TIMEOUT)
+            with suppress(RequestError):  # the change has succeeded, even if the leader is gone
+                await self.engine.wait_until_current(call, revision)
 
     async def discard(self, items: Sequence[kv.kv_item]) -> None:
         """Delete items in batches. A batch is skipped if any of its items has changed."""

@@ -214,6 +214,7 @@ class LeaderlessService:
 
     def __init__(self) -> None:
         self.engine = self  # the volume also asks the service for its engine
+        self.local_data = lambda: SimpleNamespace(state_machine=SimpleNamespace(revision=5))
         self.sessions = 0
         self.attempts: dict[bytes, list[tuple[int, int]]] = {}
         """The session and sequence number of each attempt, indexed by the deleted key."""

@@ -190,6 +190,17 @@ def test_retransmitted_create_returns_first_file(cluster: Cluster, store: kvstor
     assert keys(store)["lock"] == "theirs"
 
 
+def test_follower_replies_with_time_of_change(cluster: Cluster, store: kvstore.Store) -> None:
+    """The leader's reply can arrive before the follower has applied the change, and its time."""
+    follower = cluster.nodes[cluster.followers()[0]]
+    with mount(follower.server) as volume:
+        call = Call("CREATE", exclusive_file(volume))
+    time.sleep(1 - time.time() % 1)  # so that the last change was in an earlier second
+    start = int(time.time())
+    result = call.get_result(follower.port)
+    assert result.resok.obj_attributes.attributes.mtime.seconds >= start
+
+
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_concurrent_copies_of_call_run_once(
     cluster: Cluster, store: kvstore.Store, case: Case
