@@ -35,7 +35,7 @@ SEE_ALSO = {
 def parsers() -> list[OneLineErrorParser]:
     """Return the parser of each command."""
     return [
-        kvstore.cli.main.build_parser(),
+        kvstore.cli.main.PROGRAM.parser(),
         kvstore.server.options.build_parser(),
         rpcgen_py.cli.main.PROGRAM.parser(),
         ipc_suite.cli.main.PROGRAM.parser(),

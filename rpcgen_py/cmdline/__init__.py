@@ -36,10 +36,7 @@ if TYPE_CHECKING:
     from rpcgen_py.cmdline.command_group import (
         CommandGroup as CommandGroup,
         Subcommand as Subcommand,
-        add_subcommands as add_subcommands,
         discard_stdout as discard_stdout,
-        finish_command as finish_command,
-        is_closed_pipe as is_closed_pipe,
     )
     from rpcgen_py.cmdline.progress_line import progress as progress
     from rpcgen_py.cmdline.tables import cell as cell, table as table

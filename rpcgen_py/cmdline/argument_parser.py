@@ -83,13 +83,15 @@ class OneLineErrorParser(argparse.ArgumentParser):
 
     `examples` are runnable command lines, and `exit_codes` gives the meaning of each exit code.
     The help and the man page show both. `replacements` maps commands and options of similar
-    programs to a hint about what to use instead. `version` adds `--version`. Abbreviated options
-    are errors by default, because adding an option can change what an abbreviation means.
+    programs to a hint about what to use instead, and `advice` is the hint for all other unknown
+    ones. `version` adds `--version`. Abbreviated options are errors by default, because adding an
+    option can change what an abbreviation means.
     A usage error exits with the code `wrong_usage`. `commands` maps the names of subcommands to
     their parsers. If `systems` is set, the command works only on these systems.
     """
 
     replacements: Mapping[str, str] = {}
+    advice = ""
     wrong_usage: int = WRONG_USAGE
     systems = ""
 
@@ -251,8 +253,9 @@ class OneLineErrorParser(argparse.ArgumentParser):
         names = self._subcommands() if kind == "command" else self._option_string_actions
         if kind == "command":  # `update` and `member update` get different advice
             name = " ".join([*self.prog.split()[1:], name])
-        advice = f"; {self.replacements[name]}" if name in self.replacements else ""
-        advice = advice or did_you_mean(word.partition("=")[0], names)
+        guess = "" if name in self.replacements else did_you_mean(word.partition("=")[0], names)
+        hint = self.replacements.get(name, self.advice)
+        advice = f"{guess}; {hint}" if hint else guess
         if kind == "option" and not advice:
             if self._subparsers is not None:
                 advice = "; write the options of a command after it"
@@ -359,12 +362,7 @@ class _ShowVersion(argparse.Action):
 
     def __call__(self, parser: argparse.ArgumentParser, *_: Any) -> NoReturn:
         """Print the version and exit."""
-        print_version(parser.prog)
+        from importlib.metadata import version
+
+        print(f"{parser.prog} {version('sunrpc-kv')}")
         parser.exit()
-
-
-def print_version(command: str) -> None:
-    """Print a command's name and version."""
-    from importlib.metadata import version
-
-    print(f"{command} {version('sunrpc-kv')}")

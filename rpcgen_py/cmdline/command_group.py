@@ -1,7 +1,8 @@
 """A command with subcommands. To start fast, it imports only the subcommand that the user runs.
 
-A subcommand such as `ring-test` consists of two functions of its module:
-`configure_ring_test(parser)` and `run_ring_test(options) -> int`.
+A subcommand such as `move-leader` consists of two functions of its module:
+`configure_move_leader(parser)` and `run_move_leader(options) -> int`. If the first one adds
+subcommands of its own, each of them has a function instead, such as `run_member_add`.
 """
 
 from __future__ import annotations
@@ -12,12 +13,14 @@ import os
 import sys
 from io import TextIOWrapper
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from rpcgen_py.requirements import system_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Mapping, Sequence
+    from argparse import Namespace
+    from collections.abc import Mapping, Sequence
+    from types import ModuleType
 
     from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
 
@@ -45,43 +48,11 @@ class Subcommand(NamedTuple):
     systems: str = ""
 
 
-def add_subcommands(
-    parser: _Parser, package: str, commands: Mapping[str, Subcommand], words: Container[str] | None
-) -> list[_Parser]:
-    """Add subcommands to a parser, and return the parsers of those that were configured.
-
-    `words` is the command line. Only the subcommands that appear in it are imported, because
-    importing all of them can take longer than running one. If `words` is None, all are imported.
-    """
-    selected = {
-        name: command
-        for name, command in commands.items()
-        if words is None or any(word in words for word in (name, *command.aliases))
-    }
-    # The parser needs the other commands only to list them, in the help or in an error.
-    has_help = words is None or "-h" in words or "--help" in words
-    configured = []
-    for name, command in (commands if has_help or not selected else selected).items():
-        if command.systems and system_name() not in command.systems:
-            summary = f"{command.summary} (needs {command.systems})"
-            parser.add_command(name, summary, command.aliases).systems = command.systems
-            continue
-        subparser = parser.add_command(name, command.summary, command.aliases)
-        if name in selected:
-            _import_function(f"{package}.{command.module}", f"configure_{name}")(subparser)
-            configured.append(subparser)
-    return configured
-
-
-def _import_function(module: str, name: str) -> Any:
-    return getattr(importlib.import_module(module), name.replace("-", "_"))
-
-
 class CommandGroup(NamedTuple):
     """A command with the text of its help, and its subcommands, whose modules are in `package`.
 
-    `advice` gets the words after the command if the first one is not a subcommand, and returns what
-    to do instead. If it returns None, the error lists all subcommands.
+    A subclass can override `parser` and `format_help` to add options, and `run_command` to report
+    its own errors. `closed_pipe_code` is the exit code if the reader of the output closes the pipe.
     """
 
     name: str
@@ -89,107 +60,112 @@ class CommandGroup(NamedTuple):
     package: str
     commands: Mapping[str, Subcommand]
     examples: Sequence[str]
-    advice: Callable[[Sequence[str]], str | None] = lambda _: None
+    closed_pipe_code: int = EXIT_BROKEN_PIPE
 
     def run(self, arguments: Sequence[str] | None = None) -> int:
         """Run one subcommand and return its exit code. `arguments` default to `sys.argv`."""
         words = sys.argv[1:] if arguments is None else list(arguments)
-        name = words[0] if words else ""
         _replace_closed_streams()
         _accept_all_characters()
+        program, error_code = self.name, EXIT_USAGE
         try:
             try:
-                code = self._run(name, words[1:])
-            finally:  # --help raises SystemExit
+                if words in ([], ["help"], ["-h"], ["--help"]):
+                    print(self.format_help(), end="")
+                    return 0
+                options = self.parser(words).parse_args(words)
+                program, error_code = options.parser.program_name, options.parser.wrong_usage
+                code = self.run_command(options)
+            finally:  # the parser raises SystemExit after it prints a help
                 sys.stdout.flush()
         except OSError as error:
-            if is_closed_pipe(error):
-                discard_stdout()
-                return EXIT_BROKEN_PIPE
             if error.errno is None:  # an `RpcError`, which the subcommand should have handled
                 raise
-            # Subcommands report file errors themselves, so this one is about a standard stream.
-            problem = f"standard input or output: {error.strerror}"
-            print(f"{self.name} {name}: {problem}", file=sys.stderr)
             discard_stdout()
-            return EXIT_USAGE
+            if is_closed_pipe(error):
+                return self.closed_pipe_code
+            # Subcommands report errors of files and sockets themselves. The user chose where the
+            # output goes, so this is a usage error.
+            print(f"{program}: cannot write the output: {error.strerror}", file=sys.stderr)
+            return error_code
         except KeyboardInterrupt:
             code = EXIT_INTERRUPTED
-        return finish_command(code)
-
-    def _run(self, name: str, words: list[str]) -> int:
-        if name == "help" and words:
-            return self._run(words[0], ["--help"])
-        if name in {"", "-h", "--help", "help"}:
-            from rpcgen_py.cmdline.argument_parser import as_module_command
-
-            print(as_module_command(self._overview()))
-            return 0
-        if name in {"--version", "version"}:
-            from rpcgen_py.cmdline.argument_parser import print_version
-
-            print_version(self.name)
-            return 0
-        command = self.commands.get(name)
-        if command is None:
-            from rpcgen_py.cmdline.argument_parser import COMPLETE, did_you_mean
-
-            if name == COMPLETE:
-                self.parser(words).parse_args([COMPLETE, *words])  # prints completions, and exits
-            advice = self.advice([name, *words])
-            guess = "" if advice else did_you_mean(name, self.commands)
-            advice = advice or f"use {', '.join(self.commands)}"
-            kind = "option" if name.startswith("-") else "command"
-            print(f"{self.name}: unknown {kind} '{name}'{guess}; {advice}", file=sys.stderr)
-            return EXIT_USAGE
-        from argparse import RawDescriptionHelpFormatter
-
-        parser = self.parser([name]).commands[name]
-        parser.formatter_class = RawDescriptionHelpFormatter
-        run = _import_function(f"{self.package}.{command.module}", f"run_{name}")
-        code: int = run(parser.parse_args(words))
+        if code == EXIT_INTERRUPTED:
+            # A shell aborts its loop or script only if the process dies from the signal itself.
+            # Python does that, after cleaning up, when KeyboardInterrupt goes unhandled.
+            sys.excepthook = lambda *_: None
+            raise KeyboardInterrupt
         return code
 
-    def parser(self, words: Container[str] | None = None) -> OneLineErrorParser:
-        """Return a parser for the subcommands that appear in `words`, or for all of them."""
+    def run_command(self, options: Namespace) -> int:
+        """Call the function of the subcommand, and return its exit code."""
+        code: int = options.run(options)
+        return code
+
+    def parser(self, words: Sequence[str] | None = None) -> OneLineErrorParser:
+        """Return a parser for the command line `words`, or for all subcommands."""
+        from argparse import RawDescriptionHelpFormatter
+
         from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
 
         parser = OneLineErrorParser(prog=self.name, version=True, description=self.description)
         parser.examples = self.examples
-        add_subcommands(parser, self.package, self.commands, words)
+        parser.advice = f"use {', '.join(self.commands)}"
+        for command in self.add_subcommands(parser, words):
+            command.formatter_class = RawDescriptionHelpFormatter
         return parser
 
-    def _overview(self) -> str:
+    def add_subcommands(self, parser: _Parser, words: Sequence[str] | None) -> list[_Parser]:
+        """Add the subcommands to a parser, and return the parsers of those that were configured.
+
+        Only those that the command line `words` may run are imported, because importing all of
+        them can take longer than running one. If `words` is None, all are imported.
+        """
+        from rpcgen_py.cmdline.argument_parser import COMPLETE
+
+        if words and words[0] not in {"help", COMPLETE} and not words[0].startswith("-"):
+            words = words[:1]  # the other words are its arguments
+        selected = {
+            name: command
+            for name, command in self.commands.items()
+            if words is None or any(word in words for word in (name, *command.aliases))
+        }
+        # The parser needs the other commands only to list them, in the help or in an error.
+        has_help = words is None or "-h" in words or "--help" in words
+        configured = []
+        for name, command in (self.commands if has_help or not selected else selected).items():
+            if command.systems and system_name() not in command.systems:
+                summary = f"{command.summary} (needs {command.systems})"
+                parser.add_command(name, summary, command.aliases).systems = command.systems
+                continue
+            subparser = parser.add_command(name, command.summary, command.aliases)
+            if name in selected:
+                module = importlib.import_module(f"{self.package}.{command.module}")
+                getattr(module, f"configure_{name}".replace("-", "_"))(subparser)
+                _set_handlers(subparser, module, f"run_{name}")
+                configured.append(subparser)
+        return configured
+
+    def format_help(self) -> str:
+        """Return the help, which lists the subcommands. To be fast, it does not use a parser."""
+        from rpcgen_py.cmdline.argument_parser import as_module_command
+
         width = max(map(len, self.commands))
-        lines = []
+        lines = [f"usage: {self.name} COMMAND [ARGUMENT...]", "", self.description]
         for heading, commands in groupby(self.commands.items(), lambda item: item[1].heading):
             lines += ["", f"{heading}:"] if heading else [""]
             lines += [f"  {name:{width}}  {command.summary}" for name, command in commands]
-        return "\n".join(
-            [
-                f"usage: {self.name} COMMAND [ARGUMENT...]",
-                "",
-                self.description,
-                *lines,
-                "",
-                f"Run '{self.name} COMMAND --help' for the arguments and options of a command.",
-                "",
-                "examples:",
-                *(f"  {example}" for example in self.examples),
-            ]
-        )
+        hint = f"Run '{self.name} COMMAND --help' for the arguments and options of a command."
+        lines += ["", hint, "", "examples:", *(f"  {example}" for example in self.examples)]
+        return as_module_command("\n".join(lines) + "\n")
 
 
-def finish_command(code: int) -> int:
-    """Return a command's exit code, or raise KeyboardInterrupt if Ctrl-C interrupted it.
-
-    A shell aborts its loop or script only if the process dies from the signal itself. Python does
-    that, after cleaning up, when KeyboardInterrupt goes unhandled.
-    """
-    if code == EXIT_INTERRUPTED:
-        sys.excepthook = lambda *_: None
-        raise KeyboardInterrupt
-    return code
+def _set_handlers(parser: OneLineErrorParser, module: ModuleType, function: str) -> None:
+    """Make the parser set `options.run` to the function of its command, and `options.parser`."""
+    for name, command in parser.commands.items():
+        _set_handlers(command, module, f"{function}_{name}")
+    if not parser.commands:
+        parser.set_defaults(run=getattr(module, function.replace("-", "_")), parser=parser)
 
 
 def is_closed_pipe(error: OSError) -> bool:

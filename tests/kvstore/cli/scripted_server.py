@@ -12,7 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 from kvstore._generated import kv
-from kvstore.cli.main import main
+from kvstore.cli.main import PROGRAM
 from rpcgen_py.runtime import program
 from rpcgen_py.runtime.transport.blocking.server import Server
 from tests.network_namespaces import run_in_process
@@ -110,7 +110,7 @@ def run_scripted(
         patch.object(sys, "stdin", standard_input),
         patch.dict(os.environ, variables),
     ):
-        result = run_in_process(main, f"--server={server}", *arguments)
+        result = run_in_process(PROGRAM.run, f"--server={server}", *arguments)
     output, errors = result.stdout.encode(), result.stderr.encode()
     process = subprocess.CompletedProcess(result.args, result.returncode, output, errors)
     return process, scripted.calls

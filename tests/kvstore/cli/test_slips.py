@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from kvstore.cli.main import main
+from kvstore.cli.main import PROGRAM
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run
 from tests.network_namespaces import run_in_process
 
@@ -55,7 +55,9 @@ def test_empty_argument_is_not_a_default(
     line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    result = run_in_process(main, "--server=localhost:1", "--timeout=0.1", *shlex.split(line))
+    result = run_in_process(
+        PROGRAM.run, "--server=localhost:1", "--timeout=0.1", *shlex.split(line)
+    )
     assert (result.returncode, " is empty; " in result.stderr) == (2, True), result
 
 

@@ -272,7 +272,7 @@ def test_interrupted_save_leaves_no_file(tmp_path: Path, number: signal.Signals)
 
 INTERRUPTED_BEFORE_CONNECTING = """
 import os, signal, sys
-from kvstore.cli.main import main
+from kvstore.cli.main import PROGRAM
 from rpcgen_py.runtime.transport.client_options import ClientSockets
 create = ClientSockets.candidates
 def candidates(self, family, kind):
@@ -280,7 +280,7 @@ def candidates(self, family, kind):
         os.kill(os.getpid(), signal.SIGINT)
         yield sock
 ClientSockets.candidates = candidates
-sys.exit(main())
+sys.exit(PROGRAM.run())
 """
 
 

@@ -16,7 +16,7 @@ import pytest
 
 import kvstore
 from kvstore.cli.exit_codes import ExitCode
-from kvstore.cli.main import main
+from kvstore.cli.main import PROGRAM
 from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import InvalidRequestError, PermissionDeniedError
 from kvstore.service.accounts import hash_password
@@ -88,7 +88,7 @@ def test_kvctl_asks_for_password_once(node: Kvd, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("getpass.getpass", getpass)
     monkeypatch.setattr("sys.stdin", Mock(isatty=lambda: True))
     servers = f"--server={node.server},127.0.0.1:{node.port}"
-    assert main([servers, "--user=app", "status"]) == ExitCode.SUCCESS
+    assert PROGRAM.run([servers, "--user=app", "status"]) == ExitCode.SUCCESS
     getpass.assert_called_once_with("Password for app: ")
 
 
@@ -110,14 +110,14 @@ def test_kvctl_asks_at_terminal_if_input_is_a_pipe(node: Kvd) -> None:
 
 
 def test_whoami_shows_account(node: Kvd, capfd: pytest.CaptureFixture[str]) -> None:
-    main([f"--server={node.server}", "--timeout=60", "--user=app:a:secret", "whoami"])
+    PROGRAM.run([f"--server={node.server}", "--timeout=60", "--user=app:a:secret", "whoami"])
     words = capfd.readouterr().out.split()
     assert words[:2] == ["account:", "app"]
     assert "verified:" not in words
 
 
 def test_policy_test_suggests_account(capfd: pytest.CaptureFixture[str]) -> None:
-    assert main(["policy", "test", "no-such-user", "read", "k"]) == ExitCode.USAGE
+    assert PROGRAM.run(["policy", "test", "no-such-user", "read", "k"]) == ExitCode.USAGE
     assert "account:no-such-user" in capfd.readouterr().err
 
 
@@ -125,7 +125,7 @@ def test_short_password_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None
     getpass = Mock(return_value="short")
     monkeypatch.setattr("getpass.getpass", getpass)
     monkeypatch.setattr("sys.stdin", Mock(isatty=lambda: True))
-    assert main(["policy", "password"]) == ExitCode.USAGE
+    assert PROGRAM.run(["policy", "password"]) == ExitCode.USAGE
     getpass.assert_called_once()
 
 
@@ -135,7 +135,7 @@ def test_denied_lease_is_named_in_hex(node: Kvd, capfd: pytest.CaptureFixture[st
     node.ctl("put", "other", "1", f"--lease={lease}")
     node.set_policy(policy())
     account = [f"--server={node.server}", "--timeout=60", "--user=app:a:secret"]
-    main([*account, "lease", "revoke", lease])
+    PROGRAM.run([*account, "lease", "revoke", lease])
     assert f"lease {lease} has keys" in capfd.readouterr().err
 
 
@@ -155,7 +155,7 @@ def test_error_hides_password(server: str, account: dict[str, Any], message: str
 
 
 def test_kvctl_hides_password_in_address(capfd: pytest.CaptureFixture[str]) -> None:
-    assert main(["--server=app:secret@localhost:9001", "status"]) == ExitCode.USAGE
+    assert PROGRAM.run(["--server=app:secret@localhost:9001", "status"]) == ExitCode.USAGE
     message = capfd.readouterr().err
     assert "--user=NAME" in message
     assert "secret" not in message

@@ -140,12 +140,17 @@ def test_unknown_name_gets_suggestions(run: Run, words: str, message: str) -> No
     assert err.count("\n") == 1
 
 
-@pytest.mark.parametrize("words", ["calc.x", "-C -N calc.x", "compile.x"])
-def test_rpcgen_arguments_get_advice(run: Run, words: str) -> None:
-    arguments = words.split()
-    kind = "option" if words.startswith("-") else "command"
-    message = f"rpcgen-py: unknown {kind} '{arguments[0]}'; use rpcgen-py compile {arguments[-1]}\n"
-    assert run(words) == (2, "", message)
+@pytest.mark.parametrize(
+    ("words", "problem"),
+    [
+        ("calc.x", "command 'calc.x'"),
+        ("-C -N calc.x", "option -C"),
+        ("compile.x", "command 'compile.x' (did you mean compile?)"),
+    ],
+)
+def test_rpcgen_arguments_get_advice(run: Run, words: str, problem: str) -> None:
+    advice = f"use rpcgen-py compile {words.rpartition(' ')[2]}; see rpcgen-py --help"
+    assert run(words) == (2, "", f"rpcgen-py: unknown {problem}; {advice}\n")
 
 
 def test_misspelled_command_gets_suggestion(run: Run) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 import rpcgen_py
 from ipc_suite.cli.main import PROGRAM as IPC_SUITE
+from kvstore.cli.main import PROGRAM as KVCTL
 from kvstore.server import options as kvd
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY
 from rpcgen_py.cli.main import main
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-@pytest.mark.parametrize("program", [RPCGEN_PY, IPC_SUITE], ids=lambda program: program.name)
+@pytest.mark.parametrize("program", [RPCGEN_PY, IPC_SUITE, KVCTL], ids=lambda program: program.name)
 def test_every_subcommand_has_help(
     program: CommandGroup, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -37,7 +38,9 @@ def test_every_subcommand_has_help(
 def test_help_and_version_commands(
     program: CommandGroup, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert program.run([]) == program.run(["help"]) == program.run(["version"]) == 0
+    assert program.run([]) == program.run(["help"]) == 0
+    with pytest.raises(SystemExit, match=r"^0$"):
+        program.run(["version"])
     overview = f"usage: {program.name} COMMAND"
     output = capsys.readouterr().out
     assert output.count(overview) == 2
@@ -47,6 +50,10 @@ def test_help_and_version_commands(
     assert capsys.readouterr().out.startswith(
         f"usage: {program.name} {next(iter(program.commands))}"
     )
+
+
+def test_argument_is_not_taken_for_subcommand() -> None:
+    assert list(IPC_SUITE.parser(["sysv-client", "blur", "--help"]).commands) == ["sysv-client"]
 
 
 def test_help_separates_tools_from_demonstrations(capsys: pytest.CaptureFixture[str]) -> None:
@@ -102,9 +109,10 @@ def test_options_of_similar_programs_get_advice(
 def test_unknown_commands_get_advice(
     line: str, advice: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(line.split()) == 2
-    command = line.split(maxsplit=1)[0]
-    assert capsys.readouterr().err == f"rpcgen-py: unknown command '{command}'; {advice}\n"
+    with pytest.raises(SystemExit, match=r"^2$"):
+        main(line.split())
+    problem = f"unknown command '{line.split(maxsplit=1)[0]}'"
+    assert capsys.readouterr().err == f"rpcgen-py: {problem}; {advice}; see rpcgen-py --help\n"
 
 
 @pytest.mark.parametrize("words", [(), ("--help",), ("call", "--help")], ids=" ".join)
