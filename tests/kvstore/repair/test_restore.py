@@ -290,7 +290,7 @@ def test_interrupt_during_connect_prints_nothing(tmp_path: Path) -> None:
     words += ["snapshot", "save", str(tmp_path / "file")]
     # With `-W default`, Python also warns about unclosed sockets.
     result = run(sys.executable, "-W", "default", "-c", INTERRUPTED_BEFORE_CONNECTING, *words)
-    assert (result.returncode, result.stdout, result.stderr) == (128 + signal.SIGINT, "", "")
+    assert (result.returncode, result.stdout, result.stderr) == (-signal.SIGINT, "", "")
 
 
 @pytest.mark.parametrize("version", ["1", "v2"])
