@@ -9,6 +9,7 @@ import argparse
 import os
 import re
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self
 
 from rpcgen_py.requirements import exit_unsupported_system
@@ -213,7 +214,8 @@ class OneLineErrorParser(argparse.ArgumentParser):
                 if self._needs_value(word, words):
                     options.append(words.pop(0))
             elif (self._subparsers or not positionals) and f"--{word}" in {"--help", "--version"}:
-                words.append(f"--{word}")  # `kvctl member help` means `kvctl member --help`
+                # `kvctl help member` means `kvctl member --help`
+                words = [*self._command_names(words), f"--{word}"]
             elif self._subparsers is not None:
                 if word not in self._subcommands():
                     self._reject("command", word)
@@ -223,6 +225,13 @@ class OneLineErrorParser(argparse.ArgumentParser):
             else:
                 arguments.append(word)
         return options + arguments
+
+    def _command_names(self, words: list[str]) -> list[str]:
+        """Return the first words, which name a subcommand. Later ones could be a program to run."""
+        if not words or self._subparsers is None or _is_option(words[0]):
+            return []
+        command = self._subcommands().get(words[0])
+        return [words[0], *(command._command_names(words[1:]) if command else ())]  # noqa: SLF001
 
     def _needs_value(self, option: str, next_words: Sequence[str]) -> bool:
         """Return whether the next word is the option's value. Reject an unknown option."""
@@ -242,10 +251,10 @@ class OneLineErrorParser(argparse.ArgumentParser):
             self._reject("option", f"{option} {next_words[0]}")  # -h HOST, but -h means --help
         return False
 
-    def _subcommands(self) -> Sequence[str]:
-        """Return the names of the subcommands."""
-        choices = [action.choices for action in self._actions if action.nargs == argparse.PARSER]
-        return list(choices[0] or ()) if choices else ()
+    def _subcommands(self) -> dict[str, OneLineErrorParser]:
+        """Return the parsers of the subcommands, by name and by alias."""
+        actions: list[Any] = [action for action in self._actions if action.nargs == argparse.PARSER]
+        return dict(actions[0].choices) if actions else {}
 
     def _reject(self, kind: Literal["command", "option"], word: str) -> NoReturn:
         """Print what to write instead of an unknown command or option, and exit."""
@@ -275,10 +284,9 @@ class OneLineErrorParser(argparse.ArgumentParser):
         """Print what is wrong and where to read more, and exit."""
         message = message.removeprefix("argument ")
         message = re.sub(r"^\[Errno \d+\] (.*): '(.*)'$", r"cannot read \2: \1", message)
-        print(
-            f"{self.program_name}: {message}; see {as_module_command(self.prog)} --help",
-            file=sys.stderr,
-        )
+        hint = f"see {as_module_command(self.prog)} --help"
+        with suppress(OSError):  # a closed pipe must not change the exit code
+            print(f"{self.program_name}: {message}; {hint}", file=sys.stderr)
         raise SystemExit(self.wrong_usage)
 
     def format_help(self) -> str:

@@ -52,6 +52,24 @@ def test_help_and_version_commands(
     )
 
 
+@pytest.mark.parametrize(
+    ("program", "line", "usage"),
+    [
+        (IPC_SUITE, "help supervise -- false", "ipc_suite supervise"),
+        (IPC_SUITE, "help supervise false", "ipc_suite supervise"),
+        (KVCTL, "help lock name -- false", "kvctl lock"),
+        (KVCTL, "help member add -- host:1", "kvctl member add"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_help_never_runs_the_command(
+    program: CommandGroup, line: str, usage: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit, match=r"^0$"):
+        program.run(line.split())
+    assert capsys.readouterr().out.startswith(f"usage: {usage} ")
+
+
 def test_argument_is_not_taken_for_subcommand() -> None:
     assert list(IPC_SUITE.parser(["sysv-client", "blur", "--help"]).commands) == ["sysv-client"]
 
