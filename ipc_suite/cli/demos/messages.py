@@ -73,7 +73,7 @@ def run_chat(options: argparse.Namespace) -> int:
         other_names = ", ".join(_other_users(prefix, name)) or "nobody else yet"
         print(f"You are {name}. Also in this room: {other_names}", flush=True)
         _send_to_others(prefix, name, f"{name} has joined")
-        for line in sys.stdin:
+        for line in _input_lines():
             if line.strip():
                 _send_to_others(prefix, name, f"{name}: {line.rstrip()}")
     finally:
@@ -82,6 +82,14 @@ def run_chat(options: argparse.Namespace) -> int:
         inbox.close()
         _send_to_others(prefix, name, f"{name} has left")
     return 0
+
+
+def _input_lines() -> Iterator[str]:
+    try:
+        yield from sys.stdin
+    except OSError as error:
+        problem = f"cannot read standard input: {error.strerror}"
+        raise SystemExit(print_error("chat", problem, exit_code=2)) from None
 
 
 def _enter(prefix: str, requested_name: str) -> tuple[str, MessageServer]:

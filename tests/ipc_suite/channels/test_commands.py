@@ -109,6 +109,14 @@ def test_submit_times_out_on_full_queue(name: str) -> None:
         assert codes[-1] == 3
 
 
+def test_chat_reports_unreadable_input(name: str) -> None:
+    with Path("/dev/null").open("w") as unreadable:
+        words = [command("ipc_suite"), "chat", "ann", f"--room={name}"]
+        result = fork_server.run(words, stdin=unreadable, text=True)
+    assert result.stderr == "ipc_suite chat: cannot read standard input: Bad file descriptor\n"
+    assert result.returncode == 2
+
+
 def test_chat_users_see_each_other(name: str) -> None:
     room = f"--room={name}"
     with running("chat", "ann", room) as ann, running("chat", "ann", room) as second:
