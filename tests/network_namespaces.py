@@ -15,14 +15,16 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
-from typing import IO, Self
+from typing import IO, Any, Self
 from unittest.mock import patch
 
 import pytest
+
+from tests import fork_server
 
 NEEDS_ROOT = "network namespaces need root"
 NEEDS_UNSHARE = "needs unshare and nsenter (util-linux) and ip (iproute2)"
@@ -157,27 +159,24 @@ class PrivateHost:
 
     def run(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
         """Run a command on this host, wait for it to exit, and capture its output as text."""
-        return subprocess.run(
-            self.inside(*arguments),
-            capture_output=True,
-            text=True,
-            env=ENVIRONMENT,
-            timeout=COMMAND_TIMEOUT,
-            check=False,
-        )
+        words, options = self._command(arguments)
+        return fork_server.run(words, timeout=COMMAND_TIMEOUT, **options)
 
     def start(self, *arguments: str | Path) -> subprocess.Popen[str]:
         """Start a command on this host, with pipes for all its streams. It stops with the host."""
-        process = subprocess.Popen(
-            self.inside(*arguments),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            env=ENVIRONMENT,
-        )
+        words, options = self._command(arguments)
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        process = fork_server.start(words, **pipes, **options)
         self._processes.append(process)
         return process
+
+    def _command(self, words: Sequence[str | Path]) -> tuple[Sequence[str | Path], dict[str, Any]]:
+        """Return a command line and options for the fork server, to run `words` on this host."""
+        options = {"text": True, "env": ENVIRONMENT}
+        if words[0] not in fork_server.COMMANDS:
+            return self.inside(*words), options
+        namespaces = [self.network.with_name(name) for name in ("net", "ipc", "mnt")]
+        return words, options | {"namespaces": namespaces, "cwd": "/"}  # as with nsenter
 
     def wait_for_service(self, program: int, version: int) -> None:
         """Wait until a program replies over TCP. Many servers do not report that they are ready.

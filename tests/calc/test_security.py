@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import fork_server
 from tests.calc.servers import RunningServer, calc_client, running
 from tests.certificates import authority
 from tests.kerberos_realm import ALICE, Realm
@@ -30,9 +31,7 @@ ADD = ("localhost", "add", "5", "3")
 
 def rpcgen_py(*arguments: str | Path) -> tuple[int, str, str]:
     """Run rpcgen-py; return the exit code, stdout and stderr."""
-    process = subprocess.run(
-        [command("rpcgen-py"), *map(str, arguments)], capture_output=True, text=True, check=False
-    )
+    process = fork_server.run([command("rpcgen-py"), *arguments], text=True)
     return process.returncode, process.stdout, process.stderr
 
 
@@ -49,7 +48,7 @@ def test_new_dh_key_can_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         for transport in ("tcp", "udp"):
             options = ("--auth=dh", f"--transport={transport}", server.port_option(transport))
             argv = [command("calc-client"), *options, *ADD]  # each process prints the warning once
-            process = subprocess.run(argv, capture_output=True, text=True, check=False)
+            process = fork_server.run(argv, text=True)
             assert (process.stdout, process.stderr) == (
                 f"Using AUTH_DH ({NETNAME})\nResult: 8\n",
                 WARNING,
@@ -231,12 +230,6 @@ def test_tls_options_from_environment() -> None:
     ],
 )
 def test_invalid_server_tls_options_are_rejected(options: list[str], text: str) -> None:
-    process = subprocess.run(
-        [command("calc-server"), "--no-register", *options],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    process = fork_server.run([command("calc-server"), "--no-register", *options], text=True)
     assert process.returncode == 2
     assert text in process.stderr

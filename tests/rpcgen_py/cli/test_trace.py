@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests import fork_server
 from tests.calc.servers import running
 from tests.kvstore.cluster import within
 from tests.network_namespaces import READY_WITHIN, PrivateHost, command, first_line, stop
@@ -95,9 +96,7 @@ def test_calls_over_tcp_and_udp(tmp_path: Path) -> None:
                 client = [command("calc-client"), f"--port={trace.port}", "--auth=sys"]
                 client += ["--transport=udp"] if transport == "udp" else []
                 for numbers in (["add", "5", "3"], ["divide", "1", "0"]):
-                    subprocess.run(
-                        [*client, "127.0.0.1", *numbers], capture_output=True, check=False
-                    )
+                    fork_server.run([*client, "127.0.0.1", *numbers])
                 code, out, err = trace.stop(signal.SIGINT)
             assert (code, err) == (0, "")
             exchanges = trace.exchanges()
