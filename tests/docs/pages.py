@@ -12,6 +12,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from tests.ports import free_ports
+
 PROJECT = Path(__file__).resolve().parents[2]
 
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -188,3 +190,10 @@ class Terminal:
         assert code == 0, (step.command, output)
         if step.expected_output:
             assert output == step.expected_output, step.command
+
+
+def on_free_ports(script: str, *documented: int) -> str:
+    """Return a script with free ports instead of the documented ones."""
+    for port, free_port in zip(documented, free_ports(len(documented)), strict=True):
+        script = script.replace(str(port), str(free_port))
+    return script

@@ -1,9 +1,8 @@
-"""The README and the store's pages, whose commands run unchanged except for the ports."""
+"""The store's pages, whose commands run unchanged except for the ports."""
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
 import shutil
@@ -14,55 +13,24 @@ from pathlib import Path
 
 import pytest
 
-import kvstore
 from kvstore.hotcache.node_segment import sweep
 from kvstore.testing import start_node
 from tests.docs.pages import (
     PATH,
     PROJECT,
-    README,
-    Terminal,
     blocks,
     expected_output,
+    on_free_ports,
     page,
     run,
-    script_steps,
     section,
     typed_commands,
 )
-from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT, Kvd, python, started, within
+from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT, Kvd
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd, program
-from tests.network_namespaces import PrivateHost
 from tests.ports import free_ports
 
 STOP_JOBS = "kill $(jobs -p) 2>/dev/null\nwait\n"
-
-PARTS_WITHOUT_TOOLS = ("## A local cluster", "## RPC from Python", "## IPC")
-"""The README's sections that need only Python. The tests of C and containers run the others."""
-
-
-@pytest.fixture
-def user(tmp_path: Path) -> Iterator[dict[str, str]]:
-    """Yield the environment of a new user, whose home directory is empty."""
-    (home := tmp_path / "home").mkdir()
-    environment = {
-        name: value for name, value in os.environ.items() if not name.startswith(("KVCTL_", "XDG_"))
-    }
-    # The machine may be busy.
-    yield environment | {
-        "HOME": str(home),
-        "TMPDIR": str(home),
-        "PATH": PATH,
-        "KVCTL_TIMEOUT": "60",
-    }
-    run("kvctl", "cluster", "wipe", "--yes", env=environment | {"HOME": str(home), "PATH": PATH})
-
-
-def on_free_ports(script: str, *documented: int) -> str:
-    """Return a script with free ports instead of the documented ones."""
-    for port, free_port in zip(documented, free_ports(len(documented)), strict=True):
-        script = script.replace(str(port), str(free_port))
-    return script
 
 
 def in_background(script: str) -> str:
@@ -71,7 +39,7 @@ def in_background(script: str) -> str:
     return re.sub(r"^kvd ", "kvd --no-rpcbind ", lines, flags=re.MULTILINE)
 
 
-# ---------------------------------------------------------------------- the tour
+# ---------------------------------------------------------------------- a first cluster
 
 
 def test_cluster_started_by_hand(user: dict[str, str]) -> None:
@@ -81,67 +49,6 @@ def test_cluster_started_by_hand(user: dict[str, str]) -> None:
     log = (Path(user["HOME"]) / "nodes.log").read_text()
     assert result.stdout == expected_output(TRANSCRIPT), (result.stderr, log)
     assert log.count("kvd: stopping") == 3
-
-
-def follow_readme(terminal: Terminal, text: str) -> None:
-    """Run the commands of a part of the README, and give its server time to start."""
-    for step in script_steps(on_free_ports(text, 4045)):
-        terminal.follow(step)
-        if step.command.endswith("> log &"):
-            terminal.type("until [ -s log ]; do sleep 0.05; done")
-
-
-@pytest.mark.parametrize("heading", PARTS_WITHOUT_TOOLS)
-def test_readme_commands(user: dict[str, str], heading: str) -> None:
-    home = Path(user["HOME"])
-    (home / "tour").mkdir()
-    with Terminal(["env", f"--chdir={home}", "bash"], user) as terminal:
-        follow_readme(terminal, section(README, heading))
-    assert not list(home.rglob("cluster.json"))
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
-def test_readme_commands_for_etcd(user: dict[str, str]) -> None:
-    with PrivateHost(rpcbind=False) as host, Terminal(host.inside("bash"), user) as terminal:
-        follow_readme(terminal, section(README, "## etcd's API"))
-
-
-def test_demo_prints_transcript_and_cleans_up(user: dict[str, str]) -> None:
-    variables = {"KVCTL_OUTPUT": "json", "KVCTL_TLS": "1", "KVCTL_USER": "alice"}
-    result = run("sh", PROJECT / "examples/demo.sh", env=user | variables)
-    output = result.stdout
-    for documented_port, port in enumerate(re.findall(r"--port=(\d+)", output), 9001):
-        output = output.replace(port, str(documented_port))
-    assert (output, result.stderr, result.returncode) == (TRANSCRIPT, "", 0)
-    assert list(Path(user["HOME"]).iterdir()) == []
-
-
-def test_make_announces_slow_installation(tmp_path: Path) -> None:
-    result = run(
-        "make", "--no-print-directory", f"VENV={tmp_path}/venv", "PYTHON=false", "demo", cwd=PROJECT
-    )
-    assert result.returncode
-    assert result.stdout.startswith(
-        f"Creating {tmp_path}/venv. The first time, this can take a minute"
-    )
-
-
-@pytest.mark.slow
-def test_make_retries_failed_installation(tmp_path: Path) -> None:
-    venv_python = tmp_path / "venv/bin/python"
-    offline = os.environ | {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": ""}
-    for _ in range(2):
-        result = run(
-            "make",
-            "--no-print-directory",
-            f"VENV={tmp_path}/venv",
-            venv_python,
-            cwd=PROJECT,
-            env=offline,
-        )
-        assert "No matching distribution found for pip" in result.stderr
-        assert "Traceback" not in result.stderr
 
 
 # ---------------------------------------------------------------------- operators
@@ -300,82 +207,6 @@ def test_demo_with_etcd_cleans_up(etcd: EtcdCluster, tmp_path: Path) -> None:
     assert re.search(r"^OK \(replicated by etcd, revision \d+\)$", result.stdout, re.MULTILINE)
     assert result.stdout.endswith("/kv/mykey\nHello World\n")
     assert list(tmp_path.iterdir()) == []
-
-
-# ---------------------------------------------------------------------- redis
-
-REDIS = page("redis")
-
-
-@pytest.fixture
-def redis_port() -> Iterator[int]:
-    """Yield the port of a Redis server."""
-    if shutil.which("redis-server") is None:
-        pytest.skip("needs redis-server")
-    (port,) = free_ports(1)
-    words = ("redis-server", "--port", str(port), "--save", "", "--bind", "127.0.0.1")
-    with started(*words, stdout=subprocess.DEVNULL):
-        assert within(60, lambda: run("redis-cli", "-p", str(port), "PING").stdout == "PONG\n")
-        yield port
-
-
-@pytest.fixture
-def shell(tmp_path: Path, redis_port: int) -> Iterator[Terminal]:
-    """Yield a shell whose redis-cli and kvctl talk to private test servers."""
-    with Kvd(tmp_path / "node") as node:
-        redis_cli = tmp_path / "redis-cli"
-        redis_cli.write_text(f'#!/bin/sh\nexec {shutil.which("redis-cli")} -p {redis_port} "$@"\n')
-        redis_cli.chmod(0o755)
-        environment = ENVIRONMENT | {"KVCTL_SERVER": node.server, "PATH": f"{tmp_path}:{PATH}"}
-        with Terminal(["env", f"--chdir={tmp_path}", "bash"], environment) as terminal:
-            yield terminal
-
-
-def test_table_of_redis_commands(shell: Terminal) -> None:
-    rows = r"^\| [^|]+ \| `(redis-cli [^`]+)` \| `(kvctl [^`]+)` \|$"
-    *pairs, (subscribe, watch), (publish, put) = re.findall(rows, REDIS, re.MULTILINE)
-    assert len(pairs) == 8
-    for redis_command, kvctl_command in pairs:
-        _, expected = shell.type(redis_command)
-        _, output = shell.type(kvctl_command)
-        plain = [line.removesuffix(" (replicated to 1 node)") for line in output]
-        assert sorted(plain) == sorted(expected), kvctl_command
-        assert output, kvctl_command
-    for wait, send in ((subscribe, publish), (watch, put)):
-        # The subscriber may not be ready when the first message is sent.
-        send_until_received = f"for _ in {{1..100}}; do {send}; grep hello received && break; done"
-        shell.type(f"{wait} > received & {send_until_received}; kill $!")
-        _, received = shell.type("cat received")
-        assert received[-1] == "hello"
-    shell.type("kvctl put colour blue")
-    assert shell.type("kvctl put colour --ignore-value --ttl 60")[0] == 0
-
-
-def test_migration_from_redis(tmp_path: Path, redis_port: int) -> None:
-    redis = pytest.importorskip("redis", reason="needs redis-py")
-    values = {
-        b"plain": b"a value",
-        b'a "quoted", key': b"two\nlines",
-        b"empty": b"",
-        b"\xff": b"\0",
-    }
-    with redis.Redis(port=redis_port) as old:
-        for key, value in values.items():
-            old.set(key, value)
-        old.set("expires", "x", ex=60)
-        old.rpush("list", "a", "b")
-    (copy,) = blocks(section(REDIS, "## Copy the data"), "python")
-    copy = copy.replace("Redis()", f"Redis(port={redis_port})")
-    with Kvd(tmp_path) as node, kvstore.connect(node.server) as new:
-        result = python(copy.replace("localhost:9001", node.server))
-        assert (result.returncode, result.stderr) == (0, "")
-        assert {item.key: item.value for item in new.range(prefix="")} == values
-
-
-def test_redis_counter(tmp_path: Path) -> None:
-    (counter,) = blocks(section(REDIS, "## Count"), "python")
-    with Kvd(tmp_path) as node:
-        assert python(counter.replace("localhost:9001", node.server)).stdout == "1\n2\n"
 
 
 # ---------------------------------------------------------------------- a nightly job

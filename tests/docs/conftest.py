@@ -1,0 +1,31 @@
+"""Fixtures for the tests of the documentation."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import (
+    PATH,
+    run,
+)
+
+
+@pytest.fixture
+def user(tmp_path: Path) -> Iterator[dict[str, str]]:
+    """Yield the environment of a new user, whose home directory is empty."""
+    (home := tmp_path / "home").mkdir()
+    environment = {
+        name: value for name, value in os.environ.items() if not name.startswith(("KVCTL_", "XDG_"))
+    }
+    # The machine may be busy.
+    yield environment | {
+        "HOME": str(home),
+        "TMPDIR": str(home),
+        "PATH": PATH,
+        "KVCTL_TIMEOUT": "60",
+    }
+    run("kvctl", "cluster", "wipe", "--yes", env=environment | {"HOME": str(home), "PATH": PATH})

@@ -1,0 +1,96 @@
+"""The page for users of Redis, whose commands must print what those of Redis print."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kvstore
+from tests.docs.pages import (
+    PATH,
+    Terminal,
+    blocks,
+    page,
+    run,
+    section,
+)
+from tests.kvstore.cluster import ENVIRONMENT, Kvd, python, started, within
+from tests.ports import free_ports
+
+REDIS = page("redis")
+
+
+@pytest.fixture
+def redis_port() -> Iterator[int]:
+    """Yield the port of a Redis server."""
+    if shutil.which("redis-server") is None:
+        pytest.skip("needs redis-server")
+    (port,) = free_ports(1)
+    words = ("redis-server", "--port", str(port), "--save", "", "--bind", "127.0.0.1")
+    with started(*words, stdout=subprocess.DEVNULL):
+        assert within(60, lambda: run("redis-cli", "-p", str(port), "PING").stdout == "PONG\n")
+        yield port
+
+
+@pytest.fixture
+def shell(tmp_path: Path, redis_port: int) -> Iterator[Terminal]:
+    """Yield a shell whose redis-cli and kvctl talk to private test servers."""
+    with Kvd(tmp_path / "node") as node:
+        redis_cli = tmp_path / "redis-cli"
+        redis_cli.write_text(f'#!/bin/sh\nexec {shutil.which("redis-cli")} -p {redis_port} "$@"\n')
+        redis_cli.chmod(0o755)
+        environment = ENVIRONMENT | {"KVCTL_SERVER": node.server, "PATH": f"{tmp_path}:{PATH}"}
+        with Terminal(["env", f"--chdir={tmp_path}", "bash"], environment) as terminal:
+            yield terminal
+
+
+def test_table_of_redis_commands(shell: Terminal) -> None:
+    rows = r"^\| [^|]+ \| `(redis-cli [^`]+)` \| `(kvctl [^`]+)` \|$"
+    *pairs, (subscribe, watch), (publish, put) = re.findall(rows, REDIS, re.MULTILINE)
+    assert len(pairs) == 8
+    for redis_command, kvctl_command in pairs:
+        _, expected = shell.type(redis_command)
+        _, output = shell.type(kvctl_command)
+        plain = [line.removesuffix(" (replicated to 1 node)") for line in output]
+        assert sorted(plain) == sorted(expected), kvctl_command
+        assert output, kvctl_command
+    for wait, send in ((subscribe, publish), (watch, put)):
+        # The subscriber may not be ready when the first message is sent.
+        send_until_received = f"for _ in {{1..100}}; do {send}; grep hello received && break; done"
+        shell.type(f"{wait} > received & {send_until_received}; kill $!")
+        _, received = shell.type("cat received")
+        assert received[-1] == "hello"
+    shell.type("kvctl put colour blue")
+    assert shell.type("kvctl put colour --ignore-value --ttl 60")[0] == 0
+
+
+def test_migration_from_redis(tmp_path: Path, redis_port: int) -> None:
+    redis = pytest.importorskip("redis", reason="needs redis-py")
+    values = {
+        b"plain": b"a value",
+        b'a "quoted", key': b"two\nlines",
+        b"empty": b"",
+        b"\xff": b"\0",
+    }
+    with redis.Redis(port=redis_port) as old:
+        for key, value in values.items():
+            old.set(key, value)
+        old.set("expires", "x", ex=60)
+        old.rpush("list", "a", "b")
+    (copy,) = blocks(section(REDIS, "## Copy the data"), "python")
+    copy = copy.replace("Redis()", f"Redis(port={redis_port})")
+    with Kvd(tmp_path) as node, kvstore.connect(node.server) as new:
+        result = python(copy.replace("localhost:9001", node.server))
+        assert (result.returncode, result.stderr) == (0, "")
+        assert {item.key: item.value for item in new.range(prefix="")} == values
+
+
+def test_redis_counter(tmp_path: Path) -> None:
+    (counter,) = blocks(section(REDIS, "## Count"), "python")
+    with Kvd(tmp_path) as node:
+        assert python(counter.replace("localhost:9001", node.server)).stdout == "1\n2\n"
