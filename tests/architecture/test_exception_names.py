@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import ast
 import builtins
 import importlib
+import re
 from functools import cache
 from pathlib import Path
 
@@ -22,6 +22,8 @@ ERROR_MODULES: dict[str, tuple[str, set[str]]] = {
 OTHER_NAMES = {"Vxi11Exception"}
 """Names taken from python-vxi11, so that programs written for that package run unchanged."""
 
+CLASS_HEADER = re.compile(r"^ *class (\w+)\(([^)]*)\)", re.MULTILINE)
+
 
 @cache
 def exception_bases(package: str) -> dict[str, set[str]]:
@@ -29,11 +31,8 @@ def exception_bases(package: str) -> dict[str, set[str]]:
     bases: dict[str, set[str]] = {}
     for path in (PROJECT / package).rglob("*.py"):
         if "_generated" not in path.parts:
-            for node in ast.walk(ast.parse(path.read_text())):
-                if isinstance(node, ast.ClassDef):
-                    bases.setdefault(node.name, set()).update(
-                        ast.unparse(base).rpartition(".")[2] for base in node.bases
-                    )
+            for name, parents in CLASS_HEADER.findall(path.read_text()):
+                bases.setdefault(name, set()).update(re.findall(r"\w+(?![\w.])", parents))
     # Compute the transitive closure.
     for _ in range(len(bases)):
         next_bases = {
