@@ -195,7 +195,7 @@ async def test_revision_that_no_node_has_is_rejected(tmp_path: Path) -> None:
 
 
 THREE_MEMBERS = InitialCluster(
-    cluster_id=7,
+    cluster_id=0x40DE,  # a node that starts removes the shared memory of any other with its ids
     initial_members=tuple(
         raft.member_info(node, address="", directory_id=bytes(raft.DIRECTORY_ID_SIZE))
         for node in (1, 2, 3)
