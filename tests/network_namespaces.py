@@ -25,9 +25,8 @@ from unittest.mock import patch
 import pytest
 
 from tests import fork_server
+from tests.machine import require
 
-NEEDS_ROOT = "network namespaces need root"
-NEEDS_UNSHARE = "needs unshare and nsenter (util-linux) and ip (iproute2)"
 NEEDS_RPCBIND = "needs rpcbind"
 
 SETUP = "mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /dev/shm && ip link set lo up && "
@@ -78,11 +77,9 @@ class PrivateHost:
     """
 
     def __init__(self, *, rpcbind: bool) -> None:
-        if not all(map(shutil.which, ("unshare", "nsenter", "ip"))):
-            pytest.skip(NEEDS_UNSHARE)
-        probe = ["unshare", "--net", "--mount", "--ipc", "true"]
-        if subprocess.run(probe, capture_output=True, check=False).returncode:
-            pytest.skip(NEEDS_ROOT)
+        require("namespaces")
+        if not shutil.which("ip"):
+            pytest.skip("needs ip (iproute2)")
         if rpcbind and not shutil.which("rpcbind"):
             pytest.skip(NEEDS_RPCBIND)
         self._has_rpcbind = rpcbind

@@ -6,6 +6,8 @@ import itertools
 import os
 import socket
 
+from tests.machine import has
+
 _FIRST, _LAST = 20_000, 32_000
 """This range is below the kernel's ephemeral ports (ip(7), ip_local_port_range).
 Otherwise, a client's connection could take the port of a server that is about to restart.
@@ -45,12 +47,13 @@ def free_ports(count: int) -> list[int]:
 
 def _is_free(port: int) -> bool:
     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-        with socket.socket(socket.AF_INET6, kind) as probe:
+        with socket.socket(socket.AF_INET6 if has("::1") else socket.AF_INET, kind) as probe:
             if kind is socket.SOCK_STREAM:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            if has("::1"):
+                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
             try:
-                probe.bind(("::", port))
+                probe.bind(("", port))
             except OSError:
                 return False
     return True

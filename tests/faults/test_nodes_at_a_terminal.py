@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT
+from tests.machine import has
 from tests.network_namespaces import PrivateHost, command
 from tests.ports import free_ports
 
@@ -22,7 +23,7 @@ SHELL = 'set -m\nwhile read -r line; do printf \'$ %s\\n\' "$line"; eval "$line"
 
 def port_replacements() -> dict[str, str]:
     """Return free ports to replace those of the transcript, unless it runs on a private host."""
-    if os.geteuid() == 0:
+    if has("namespaces"):
         return {}
     return dict(zip(("9001", "9002", "9003"), map(str, free_ports(3)), strict=True))
 
@@ -46,7 +47,7 @@ def test_terminal_prints_documented_transcript(tmp_path: Path) -> None:
         "XDG_RUNTIME_DIR": str(tmp_path),
         "PATH": f"{Path(command('kvd')).parent}:{os.environ['PATH']}",
     }
-    with PrivateHost(rpcbind=False) if os.geteuid() == 0 else nullcontext() as host:
+    with PrivateHost(rpcbind=False) if has("namespaces") else nullcontext() as host:
         shell = ["bash", "-c", SHELL]
         process = subprocess.Popen(
             shell if host is None else host.inside(*shell),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -178,6 +177,7 @@ mount -t tmpfs none {DIRECTORY} && mkdir {QUEUES} && mount -t mqueue none {QUEUE
 """
 
 
+@pytest.mark.needs("namespaces")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "kind",
@@ -187,8 +187,6 @@ mount -t tmpfs none {DIRECTORY} && mkdir {QUEUES} && mount -t mqueue none {QUEUE
     ],
 )
 def test_repeated_use_leaks_nothing(kind: str) -> None:
-    if os.getuid() or shutil.which("unshare") is None:
-        pytest.skip("counting the kernel's objects needs root and unshare (util-linux)")
     argv = ["unshare", "--ipc", "--mount", "sh", "-c", MOUNT_AND_RUN, "-", sys.executable]
     output = subprocess.check_output([*argv, __file__, kind], text=True, timeout=100)
     print(output)

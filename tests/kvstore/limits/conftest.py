@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import resource
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,7 +10,6 @@ import pytest
 
 from tests.kvstore.cluster import Kvd
 from tests.kvstore.limits.crowd import LimitedNode, RawClient
-from tests.kvstore.limits.page import FILES, FILES_WITH_WORKERS
 
 
 @pytest.fixture
@@ -27,14 +25,3 @@ def connect() -> Iterator[Callable[[Kvd], RawClient]]:
     """Yield a function that connects to a node until the test ends."""
     with ExitStack() as stack:
         yield lambda node: stack.enter_context(RawClient(node))
-
-
-@pytest.fixture
-def many_files() -> Iterator[None]:
-    """Allow as many open files as a node has."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard < FILES_WITH_WORKERS:
-        pytest.skip(f"needs {FILES_WITH_WORKERS} open files (ulimit -Hn)")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, FILES), hard))
-    yield
-    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

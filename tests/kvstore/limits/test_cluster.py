@@ -36,7 +36,7 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[LimitedNo
         yield [cluster.nodes[number] for number in (cluster.leader(), *cluster.followers())]
 
 
-@pytest.mark.usefixtures("many_files")
+@pytest.mark.needs("many files")
 def test_watchers_shut_nobody_out(members: list[LimitedNode], connect: Connect) -> None:
     leader, follower, _ = members
     term = leader.metric("term")

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 (MAX_CONNECTIONS,) = documented("connections")
 
 
-@pytest.mark.usefixtures("many_files")
+@pytest.mark.needs("many files")
 @pytest.mark.parametrize(("workers", "files"), [(0, FILES), (1, FILES_WITH_WORKERS)])
 def test_new_connection_replaces_the_idlest(
     tmp_path: Path, connect: Connect, workers: int, files: int

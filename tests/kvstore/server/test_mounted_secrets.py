@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ import pytest
 from tests.kvstore.cluster import run
 from tests.network_namespaces import command
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+pytestmark = pytest.mark.needs("other users")
 
 WARNING = "can be read by every user"
 ERROR = "is open to other users"
@@ -42,11 +41,8 @@ def test_only_read_only_key_of_root_may_be_shared(
     assert message in result.stderr
 
 
+@pytest.mark.needs("namespaces")
 def test_default_mode_of_kubernetes_is_accepted_on_read_only_mount(tmp_path: Path) -> None:
-    if shutil.which("mount") is None:
-        pytest.skip("needs mount (util-linux)")
-    if run("unshare", "--mount", "true").returncode:
-        pytest.skip("mounting a file system needs root")
     key = secret(tmp_path, 0o644)
     script = 'mount --bind --read-only "$1" "$1" && kvd --check --cluster-key-file="$2"'
     result = run("unshare", "--mount", "sh", "-c", script, "sh", tmp_path, key)

@@ -26,6 +26,7 @@ from tests.certificates import Authority, authority
 from tests.kerberos_realm import ALICE, Realm
 from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, kvctl, tls_flags, within
 from tests.kvstore.service.calls import Calls, arguments
+from tests.machine import require
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.slow
@@ -38,10 +39,8 @@ _ALL_PACKETS = socket.htons(3)
 def capture(*words: bytes) -> Iterator[set[bytes]]:
     """Sniff the loopback interface, and yield a set that collects the `words` seen on it."""
     captured_words: set[bytes] = set()
-    try:
-        packets = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, _ALL_PACKETS)
-    except PermissionError:
-        pytest.skip("a packet capture needs root")
+    require("packet captures")
+    packets = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, _ALL_PACKETS)
     packets.bind(("lo", 0))
     packets.settimeout(0.1)
     is_stopped = False

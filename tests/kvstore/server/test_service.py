@@ -48,10 +48,11 @@ def test_kvd_accepts_shipped_options(tmp_path: Path) -> None:
         assert result.returncode == 0, result.stderr
 
 
+@pytest.mark.needs("other users")
 @pytest.mark.slow
 def test_service_runs_as_another_user(tmp_path: Path) -> None:
-    if os.geteuid() or not shutil.which("setpriv"):
-        pytest.skip("needs root, and setpriv (util-linux)")
+    if not shutil.which("setpriv"):
+        pytest.skip("needs setpriv (util-linux)")
     # The service may read all files, because Python may be in root's home directory. It may write
     # only its own.
     as_service_user = ("setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups")

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from rpcgen_py.wireshark.generate import generate
+from tests.machine import require
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -176,8 +177,7 @@ def capture_packets(path: Path, ports: Sequence[int | str]) -> Iterator[None]:
     """Capture all packets on these ports to a file while the block runs."""
     if shutil.which("tshark") is None:
         pytest.skip("needs tshark")
-    if os.geteuid() != 0:
-        pytest.skip("captures need root")
+    require("packet captures")
     port_filter = " or ".join(f"port {port}" for port in ports)
     with subprocess.Popen(
         ["tshark", "-q", "-i", "lo", "-f", port_filter, "-w", path], stderr=subprocess.DEVNULL

@@ -38,8 +38,8 @@ from tests.kvstore.api.http.client import LoopbackServer
 from tests.kvstore.changes import put_op
 from tests.kvstore.client.shared_keys import SharedKeys
 from tests.kvstore.service.fake_node import FakeNode, call_service
+from tests.machine import NOBODY
 
-NOBODY = 65534
 HOSTILE = b"<script>alert(1)</script>"
 BOTH_KEYS = {HOSTILE.decode(), "plain"}
 
@@ -244,7 +244,7 @@ async def test_own_user_sees_names_of_keys(node: FakeNode) -> None:
             assert "plain" not in str(status_data)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="running as another user needs root")
+@pytest.mark.needs("other users")
 async def test_other_local_users_see_no_names_of_keys(node: FakeNode) -> None:
     """Request the data as another user. This also covers a local proxy that adds no header."""
     async with serving(node) as port:

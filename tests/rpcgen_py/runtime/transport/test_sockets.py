@@ -149,7 +149,7 @@ def test_forked_child_can_look_up_names(name_server: NameServer) -> None:
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
 
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+needs_root = pytest.mark.needs("reserved ports", "other users")
 over_tcp_and_udp = pytest.mark.parametrize("transport", ["tcp", "udp"])
 
 

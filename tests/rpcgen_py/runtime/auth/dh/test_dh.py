@@ -290,7 +290,7 @@ def test_invalid_key_file_is_rejected(text: str, mode: int, complaint: str, tmp_
         DhKeys.read(file)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.needs("other users")
 @pytest.mark.parametrize("mode", [0o440, 0o444])
 def test_mounted_secret_is_accepted(
     mode: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
