@@ -83,7 +83,7 @@ def _choose_temporary_directory() -> None:
             os.environ["LOGNAME"] = str(os.getuid())  # pytest puts this name into each path
             return
     raise pytest.UsageError(
-        "/tmp is not writable; set TMPDIR to a directory whose path has at most "
+        "cannot write to /tmp; set TMPDIR to a directory whose path has at most "
         f"{_MAX_TEMPORARY_PATH} letters, digits and slashes"
     )
 
@@ -93,7 +93,8 @@ def _make_home() -> None:
     directory, owner = Path(tempfile.mkdtemp(prefix="sunrpc-kv-")), os.getpid()
     atexit.register(lambda: os.getpid() == owner and shutil.rmtree(directory, ignore_errors=True))
     # It says which engine Docker uses, and has the plugin `compose`.
-    if (docker := Path(os.environ.get("HOME", "/"), ".docker")) and os.access(docker, os.R_OK):
+    docker = Path(os.environ.get("HOME", "/"), ".docker")
+    if os.access(docker, os.R_OK):
         os.environ.setdefault("DOCKER_CONFIG", str(docker))
     for variable, name in (("HOME", "home"), ("XDG_RUNTIME_DIR", "run")):
         (directory / name).mkdir(mode=0o700)

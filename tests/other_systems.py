@@ -65,6 +65,9 @@ _INSTALLED: Final = tuple(
     {sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")}
 )
 
+_REAL_MACHINE: Final = ("/tests/machine.py", "/tests/hanging_tests.py")
+"""Plugins that prepare the real machine for tests, so they see all names."""
+
 
 class System(Protocol):
     """The type of the fixture `system`."""
@@ -126,7 +129,7 @@ def simulate_system(platform: str, missing_loop_methods: Sequence[str]) -> None:
         level: int = 0,
     ) -> ModuleType:
         file = (globals or {}).get("__file__") or _INSTALLED[0]
-        if level or file.startswith(_INSTALLED):
+        if level or file.startswith(_INSTALLED) or file.endswith(_REAL_MACHINE):
             return original_import(name, globals, locals, fromlist or (), level)
         package = name.partition(".")[0]
         is_linux_only = _missing_names(package, platform) and not _names(package, platform)

@@ -111,9 +111,7 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
 
 
 def _run_again(config: pytest.Config, tests: list[str]) -> int:
-    print(
-        "\n== The failed tests run once more, alone: a busy machine may be the cause.", flush=True
-    )
+    print("\n== These run once more, alone, since a busy machine may be the cause.", flush=True)
     with tempfile.NamedTemporaryFile("w") as file:
         json.dump(tests, file)
         file.flush()
@@ -121,8 +119,6 @@ def _run_again(config: pytest.Config, tests: list[str]) -> int:
         result = subprocess.run([sys.executable, "-m", "pytest", *options], check=False)
     if result.returncode:
         return pytest.ExitCode.TESTS_FAILED
-    print(
-        "\n== UNSTEADY: these tests failed, and then passed alone. That is a bug; mend or report it:"
-    )
+    print("\n== UNSTEADY: these tests failed, and then passed alone. Mend or report them.")
     print(*(f"UNSTEADY {test}" for test in tests), sep="\n")
     return pytest.ExitCode.OK

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.core
+
 PROJECT = Path(__file__).parents[2]
 
 ERROR_MODULES: dict[str, tuple[str, set[str]]] = {

@@ -17,6 +17,8 @@ from rpcgen_py.compiler.diagnostics import Diagnostic
 from rpcgen_py.compiler.source import Position, SourceFile
 from tests.architecture.test_exception_names import PROJECT, exception_bases
 
+pytestmark = pytest.mark.core
+
 POSITION = Position(SourceFile(Path("a.x"), "a.x", b"const A = 1;"), 10)
 
 ARGUMENTS: dict[str, Any] = {

@@ -21,6 +21,8 @@ from tests.docs.pages import (
 from tests.kvstore.cluster import TRANSCRIPT
 from tests.network_namespaces import PrivateHost
 
+pytestmark = pytest.mark.core
+
 PARTS_WITHOUT_TOOLS = ("## A local cluster", "## RPC from Python", "## IPC")
 """The README's sections that need only Python. The tests of C and containers run the others."""
 

@@ -16,6 +16,8 @@ from ipc_suite.cli import benchmark
 from ipc_suite.cli.main import PROGRAM
 from sunrpc_calc import client
 
+pytestmark = pytest.mark.core
+
 PACKAGES = ["atomicshm", "posix_ipc", "sysv_ipc"]
 IMPORTERS = ["barrier", "ring", "channels.rings", "channels.posix_queues", "channels.sysv_queues"]
 

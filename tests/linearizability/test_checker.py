@@ -24,6 +24,8 @@ from tests.linearizability.checker import (
     check,
 )
 
+pytestmark = pytest.mark.core
+
 ACTIONS: dict[str, Callable[..., Action]] = {
     "write": Write,
     "read": Read,

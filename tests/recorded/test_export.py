@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from kvstore.cli.data_files import read_records
 from kvstore.cli.output import as_json
 from tests.recorded.cluster import load_history
 from tests.recorded.versions import for_each_version
+
+pytestmark = pytest.mark.core
 
 
 @for_each_version

@@ -10,6 +10,8 @@ import pytest
 from ipc_suite import MappedDatabase, RecordFile
 from tests.recorded.versions import for_each_version
 
+pytestmark = pytest.mark.core
+
 KINDS = {"records": RecordFile, "database": MappedDatabase}
 CONTENT = {b"colour": b"blue", bytes(range(8)): bytes(range(16)), b"empty": b""}
 

@@ -20,6 +20,8 @@ from tests.properties.generated_values import GeneratedValues
 from tests.recorded.versions import HERE, VERSIONS
 from tests.rpcgen_py.compiler.compiling import import_modules
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(params=VERSIONS, ids=lambda path: path.name)
 def directory(request: pytest.FixtureRequest, tmp_path: Path) -> Path:

@@ -12,6 +12,8 @@ import pytest
 from tests.recorded import __main__ as command
 from tests.recorded.versions import THIS_VERSION
 
+pytestmark = pytest.mark.core
+
 
 def test_released_version_is_not_recorded_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

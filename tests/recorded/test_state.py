@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from kvstore.mvcc.state_machine import StateMachine
 from tests.kvstore.mvcc.state_machines import content
 from tests.kvstore.mvcc.test_snapshots import full_state_machine
 from tests.recorded.versions import for_each_version
+
+pytestmark = pytest.mark.core
 
 
 @for_each_version

@@ -29,6 +29,8 @@ from kvstore.storage.wal import Wal
 from tests.kvstore.storage.reference_log import LogContent, content_of
 from tests.recorded.versions import VERSIONS, for_each_version
 
+pytestmark = pytest.mark.core
+
 OWNER = LogOwner(cluster_id=0x0123456789ABCDEF, node_id=0x8000000000000001)
 SNAPSHOT_POINT = raft.snapshot_metadata(
     index=107,

@@ -17,6 +17,8 @@ from tests.ipc_packages import needs_posix_ipc
 if TYPE_CHECKING:
     from ipc_suite.channels.interface import MessageChannel, MessageServer
 
+pytestmark = pytest.mark.core
+
 WITH_DESCRIPTOR = ["unix", "tcp", "fifo", "pipe", "datagram"]
 
 

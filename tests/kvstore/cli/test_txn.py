@@ -20,6 +20,8 @@ from tests.kvstore.changes import (
     txn_op,
 )
 
+pytestmark = pytest.mark.core
+
 ALL_FIELDS = """{
     "compare": [
         {"key": "user/1", "target": "value", "value": "two words"},

@@ -10,6 +10,8 @@ import pytest
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import python
 
+pytestmark = pytest.mark.core
+
 BLOCK_IMPORTS = """
 import asyncio, sys
 import kvstore

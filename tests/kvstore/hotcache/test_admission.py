@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 from benchmarks.hot_keys import GETS_AFTER_SHIFT, Bucketed, Workload
 from kvstore.hotcache.admission import BYTES_PER_SLOT, MAX_SCORE, Admission
 
+pytestmark = pytest.mark.core
+
 BUCKETS = 3
 WAYS = st.sampled_from([1, 2, 8, 16])
 MAX_SLOTS = BUCKETS * 16

@@ -33,6 +33,8 @@ from tests.kvstore.limits.crowd import (
 from tests.kvstore.limits.page import documented
 from tests.kvstore.service.calls import PROCEDURES, arguments, header
 
+pytestmark = pytest.mark.core
+
 OK = {kv.KV_OK}
 
 

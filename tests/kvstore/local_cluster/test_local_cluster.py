@@ -26,6 +26,8 @@ from tests.kvstore.api.nfs.mounted import mount
 from tests.kvstore.cluster import Kvd, kvctl, run_at_terminal, run_in_threads
 from tests.ports import free_ports
 
+pytestmark = pytest.mark.core
+
 
 def cluster(directory: Path, *arguments: str) -> subprocess.CompletedProcess[bytes]:
     """Run `kvctl cluster`. If no port is given for a new cluster, pick an unused one."""
@@ -342,6 +344,7 @@ def test_concurrent_starts_create_one_cluster(directory: Path) -> None:
     assert len([state for state in states(directory) if state["role"] == "leader"]) == 1
 
 
+@pytest.mark.timed
 def test_process_ignoring_sigterm_is_killed(tmp_path: Path) -> None:
     node = LocalNode(1, 9001, tmp_path)
     script = "import signal as s, time; s.signal(s.SIGTERM, s.SIG_IGN); print('up', flush=True)"
@@ -366,6 +369,7 @@ def silent_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "cluster"
 
 
+@pytest.mark.timed
 def test_start_without_leader_stops_nodes(silent_cluster: Path) -> None:
     options = local_cluster.StartOptions(nodes=2, timeout=0.3)
     with pytest.raises(ClusterError, match="node 1, node 2 did not reply"):
@@ -373,6 +377,7 @@ def test_start_without_leader_stops_nodes(silent_cluster: Path) -> None:
     assert [node.pid() for node in ClusterDirectory(silent_cluster).nodes()] == [None, None]
 
 
+@pytest.mark.timed
 def test_ports_are_reserved_during_start(silent_cluster: Path) -> None:
     """Try to bind each port, as another cluster that starts at the same moment would."""
     ports: list[int] = []

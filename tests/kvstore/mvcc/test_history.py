@@ -8,6 +8,8 @@ from kvstore._generated import raft
 from kvstore.mvcc.history import TermHistory, pack_timestamp
 from kvstore.mvcc.state_machine import StateMachine
 
+pytestmark = pytest.mark.core
+
 
 def start(term: int, index: int, time: int = 0) -> raft.term_start:
     return raft.term_start(term, index, time or term, revision=index)

@@ -18,6 +18,8 @@ from tests.kvstore import changes
 from tests.kvstore.changes import grant, prefix, put, put_op, range_op, revoke, txn
 from tests.kvstore.mvcc.state_machines import apply, content
 
+pytestmark = pytest.mark.core
+
 NAMES = (b"a", b"a/b")
 QUEUE = range_op(prefix(lock_key_prefix(b"a")), sort=kv.KV_SORT_CREATE_REVISION)
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvstore._generated import snapshot
 from kvstore.mvcc.times import RevisionTimes
+
+pytestmark = pytest.mark.core
 
 
 def test_alternating_clock_cannot_fill_the_table() -> None:

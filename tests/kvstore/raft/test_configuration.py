@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -29,6 +30,8 @@ from tests.kvstore.raft.quorums import (
     reference_vote,
     voters,
 )
+
+pytestmark = pytest.mark.core
 
 INDICES = st.lists(st.integers(0, 6), max_size=7)
 

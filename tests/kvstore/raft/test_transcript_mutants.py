@@ -17,6 +17,8 @@ from kvstore.raft.state import Role
 from tests.kvstore.raft.test_transcripts import play
 from tests.simulation.mutants import Mutation, elect_by_incoming_half, replaces
 
+pytestmark = pytest.mark.core
+
 TESTDATA = Path(__file__).parent / "testdata"
 
 

@@ -14,6 +14,8 @@ from tests.kvstore.raft.datadriven import Directive, read
 from tests.kvstore.raft.interaction import Interaction
 from tests.kvstore.raft.quorums import ConfChanges, Quorums
 
+pytestmark = pytest.mark.core
+
 
 class Runner(Protocol):
     def run(self, directive: Directive) -> str: ...

@@ -37,6 +37,8 @@ from tests.kvstore.records import entry
 from tests.kvstore.storage.reference_log import reopen_log
 from tests.ports import free_ports
 
+pytestmark = pytest.mark.core
+
 CLUSTER = 7
 
 

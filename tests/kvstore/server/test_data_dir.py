@@ -23,6 +23,8 @@ from tests.faults.network import CLIENT_HOST, RemoteKvd, address, remote_cluster
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.ports import free_ports
 
+pytestmark = pytest.mark.core
+
 CLUSTER_ID = 77
 
 

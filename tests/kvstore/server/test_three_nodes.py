@@ -13,6 +13,8 @@ from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import Cluster, kvctl
 from tests.kvstore.service.calls import Calls, arguments, header
 
+pytestmark = pytest.mark.core
+
 
 def put_args(key: bytes, value: bytes, wait: int = 0, **head: object) -> kv.kv_put_args:
     return arguments("KV_PUT", head=header(**head), wait=wait, put=put_op(key, value))

@@ -18,6 +18,8 @@ from rpcgen_py.runtime.server_call import Call, ServerConnection
 from tests.kvstore.service.fake_node import FakeNode
 from tests.kvstore.service.test_accounts import ACCOUNTS
 
+pytestmark = pytest.mark.core
+
 LOOPBACK = Peer("tcp", "127.0.0.1")
 
 

@@ -16,6 +16,8 @@ from rpcgen_py.runtime.errors import NotSentError
 from tests.kvstore.cluster import eventually
 from tests.kvstore.service.fake_node import FakeNode
 
+pytestmark = pytest.mark.core
+
 
 async def test_address_outlasts_its_member(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member_pages, "_CHECK_INTERVAL", 0.0)

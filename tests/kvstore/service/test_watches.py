@@ -16,6 +16,8 @@ from tests.kvstore.cluster import eventually
 from tests.kvstore.service.calls import Calls, arguments, header
 from tests.kvstore.service.fake_node import ITEM, FakeNode, call_service, client_of
 
+pytestmark = pytest.mark.core
+
 EVENT = kv.kv_event(kind=kv.KV_EVENT_PUT, item=ITEM, previous=None)
 
 

@@ -38,6 +38,8 @@ from tests.kvstore.storage.reference_log import (
     open_or_create,
 )
 
+pytestmark = pytest.mark.core
+
 NOISE = bytes(range(1, 252)) * 20
 
 

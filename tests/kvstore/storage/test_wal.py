@@ -32,6 +32,8 @@ from tests.kvstore.storage.reference_log import (
     read_content,
 )
 
+pytestmark = pytest.mark.core
+
 NUMBERS = st.integers(0, 2**64 - 1)
 
 # Short data, data that crosses sectors, and zeros, which look like a sector that was not written.

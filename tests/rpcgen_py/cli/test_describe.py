@@ -10,6 +10,8 @@ import pytest
 
 from tests.rpcgen_py.cli.conftest import Run, write
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 const MAX = 5;
 enum color { RED, GREEN = 7 };

@@ -8,7 +8,7 @@ import pytest
 
 from tests.rpcgen_py.cli.conftest import Run, write
 
-pytestmark = pytest.mark.usefixtures("directory")
+pytestmark = [pytest.mark.core, pytest.mark.usefixtures("directory")]
 
 INTERFACE = "program P { version V { void PING(void) = 1; } = 1; } = 0x20000001;\n"
 

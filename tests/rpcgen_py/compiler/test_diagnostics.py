@@ -17,6 +17,8 @@ import pytest
 from rpcgen_py.compiler.diagnostics import CompileError, Diagnostic
 from tests.rpcgen_py.compiler.compiling import load_files
 
+pytestmark = pytest.mark.core
+
 DIRECTORY = Path(__file__).parent / "diagnostics"
 
 

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
     from tests.rpcgen_py.conftest import CompileText
 
+pytestmark = pytest.mark.core
+
 LISTS = """
 struct plain { int value; plain *next; };
 struct named { string name<>; bool last; named *next; };

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from tests.rpcgen_py.conftest import CompileText
 
+pytestmark = pytest.mark.core
+
 
 @covers_mapping_rows("`File-Name.x`", "a type of an included `.x`")
 def test_include_becomes_import(tmp_path: Path) -> None:

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
     from tests.rpcgen_py.conftest import CompileText
 
+pytestmark = pytest.mark.core
+
 
 @covers_mapping_rows("any name")
 def test_names_are_preserved(compile_text: CompileText) -> None:

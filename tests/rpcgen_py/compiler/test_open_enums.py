@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from types import ModuleType
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 enum colour { RED = 0, GREEN = 1 };
 typedef colour colours<>;

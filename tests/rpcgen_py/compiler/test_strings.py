@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
     from tests.rpcgen_py.conftest import CompileText
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 typedef char label[6];
 struct dish { string name<8>; char code[6]; unsigned char note<>; };

@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 from rpcgen_py.compiler import ir
 from tests.rpcgen_py.compiler.compiling import load_definition, load_field_type, load_text
 
+pytestmark = pytest.mark.core
+
 
 def signed_int(bits: int) -> ir.Type:
     return ir.Integer(bits, signed=True)

@@ -20,6 +20,8 @@ from rpcgen_py.dynamic.names import find_procedure, find_type
 from rpcgen_py.runtime.errors import IncompleteDataError, XdrError
 from rpcgen_py.runtime.interpreter.codec import decode, decode_at, encode
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 enum color { RED = 0, GREEN = -3, VERT = -3 };
 typedef int i32;            typedef unsigned int u32;

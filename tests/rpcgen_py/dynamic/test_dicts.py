@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
     from tests.rpcgen_py.conftest import CompileText
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 typedef item *chain;
 enum status { OK = 0, BROKEN = 1 };

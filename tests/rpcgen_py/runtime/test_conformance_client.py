@@ -52,6 +52,8 @@ from tests.rpcgen_py.runtime.wire.messages import (
 )
 from tests.rpcgen_py.runtime.wire.service import ADD, PROGRAM
 
+pytestmark = pytest.mark.core
+
 MAX_RECORD = 4096
 """The maximum record size of the clients under test, in bytes."""
 

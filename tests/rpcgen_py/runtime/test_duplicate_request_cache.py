@@ -17,6 +17,8 @@ from rpcgen_py.runtime.duplicate_request_cache import (
 )
 from tests.rpcgen_py.runtime.wire.messages import call, words
 
+pytestmark = pytest.mark.core
+
 MAX_CALLS, MAX_BYTES, MAX_AGE = 3, 20, 10
 
 keys = st.integers(0, 7).map(lambda address: (address, b"", 0))

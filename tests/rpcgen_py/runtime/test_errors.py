@@ -26,6 +26,8 @@ from sunrpc_calc._generated.calc import (
     answer_default,
 )
 
+pytestmark = pytest.mark.core
+
 CLASSES = [
     value
     for value in vars(errors).values()

@@ -34,6 +34,8 @@ from sunrpc_calc._generated.calc import (
 )
 from sunrpc_calc.service import Calculator1
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def connected_client() -> Callable[..., object]:

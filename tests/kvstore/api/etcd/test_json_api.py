@@ -14,6 +14,8 @@ from tests.kvstore.cluster import DENIALS, fetch, run_in_threads
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.ports import free_ports
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:

@@ -25,6 +25,8 @@ from tests.kvstore import changes
 from tests.kvstore.cluster import eventually
 from tests.kvstore.service.fake_node import FakeNode, watch_polls
 
+pytestmark = pytest.mark.core
+
 ALL_WATCHES = -1
 
 

@@ -13,6 +13,8 @@ from kvstore.api.etcd.transactions import txn
 from kvstore.api.etcd.translation import ApiError
 from tests.kvstore.mvcc.test_indexes import count_lines
 
+pytestmark = pytest.mark.core
+
 
 class StoreReachedError(Exception):
     """The transaction has passed all checks of its form."""

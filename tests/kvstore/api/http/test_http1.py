@@ -17,6 +17,8 @@ from tests.certificates import authority
 from tests.kvstore.api.http.client import LoopbackServer, exchange, send, serving
 from tests.kvstore.api.http.handlers import Endless, Gate, echo
 
+pytestmark = pytest.mark.core
+
 HOST = b"Host: x\r\n"
 
 
@@ -145,6 +147,7 @@ async def test_handler_failure_is_logged(
     assert "GET / from tcp " in caplog.text
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize(
     "start",
     [b"", b"GET /", b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 9\r\n\r\n", b"\x16\x03\x01"],
@@ -158,6 +161,7 @@ async def test_silent_connections_are_closed(start: bytes) -> None:
         assert await send(port, start) == b""
 
 
+@pytest.mark.timed
 async def test_trickle_of_bytes_is_no_progress() -> None:
     async with serving(echo, send_timeout=0.1) as port:
         reader, writer = await asyncio.open_connection("localhost", port)

@@ -16,6 +16,8 @@ from tests.kvstore.api.http.handlers import Endless, Gate, echo
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import eventually
 
+pytestmark = pytest.mark.core
+
 
 async def test_requests_are_answered_concurrently() -> None:
     gate = Gate()
@@ -29,6 +31,7 @@ async def test_requests_are_answered_concurrently() -> None:
         assert await client.response(head) == ("200", b"", {})
 
 
+@pytest.mark.timed
 async def test_small_requests_need_no_task() -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
         await asyncio.sleep(0.001)
@@ -105,6 +108,7 @@ async def test_many_streams_leave_room_for_a_call() -> None:
         assert await client.response(client.request("/echo")) == ("200", b"POST /echo ", {})
 
 
+@pytest.mark.timed
 async def test_slow_reader_keeps_its_stream_and_blocks_no_call() -> None:
     part = bytes(MAX_BACKLOG + 1)
     stream = Endless(part, b"end")
@@ -119,6 +123,7 @@ async def test_slow_reader_keeps_its_stream_and_blocks_no_call() -> None:
         assert await client.read(stream_id, len(part) + 3) == part + b"end"
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("body", [None, b""], ids=["body", "response"])
 async def test_stalled_transfer_is_reset(body: bytes | None) -> None:
     async with serving(echo, send_timeout=0.05) as port, connect_http2(port) as client:
@@ -148,6 +153,7 @@ async def test_stopping_server_finishes_current_request() -> None:
         await stopping
 
 
+@pytest.mark.timed
 async def test_idle_connection_is_closed() -> None:
     async with serving(echo, idle_timeout=0.1) as port, connect_http2(port) as client:
         client.flush()

@@ -23,6 +23,8 @@ from tests.kvstore.api.http.handlers import Endless, Gate, echo
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
 from tests.kvstore.cluster import eventually
 
+pytestmark = pytest.mark.core
+
 MIB = 1 << 20
 
 
@@ -50,6 +52,7 @@ async def probe(port: int) -> int:
 # ---------------------------------------------------------------------- time
 
 
+@pytest.mark.timed
 async def test_all_connections_share_the_time_of_an_iteration() -> None:
     iteration, iterations = 0, []
 
@@ -70,6 +73,7 @@ async def test_all_connections_share_the_time_of_an_iteration() -> None:
     assert max(map(iterations.count, iterations)) <= 11
 
 
+@pytest.mark.timed
 async def test_strangers_share_the_turns_of_one_connection() -> None:
     paths = []
 
@@ -253,6 +257,7 @@ async def test_connection_builds_few_large_responses_at_a_time() -> None:
         assert responses.count == MAX_LARGE_REQUESTS + 1
 
 
+@pytest.mark.timed
 async def test_large_bodies_and_large_responses_do_not_wait_for_each_other() -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
         request.admit()
@@ -296,6 +301,7 @@ async def test_memory_is_free_once_it_is_not_charged(ending: str) -> None:
             assert memory_size() < MIB
 
 
+@pytest.mark.timed
 async def test_large_responses_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
         request.admit()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvstore.api.http.messages import HttpResponse
@@ -16,6 +17,8 @@ from kvstore.service.kv_service import KvService
 from tests.kvstore.api.http.client import exchange, serving
 from tests.kvstore.service.calls import header
 from tests.kvstore.service.fake_node import FakeNode, call_service
+
+pytestmark = pytest.mark.core
 
 
 @asynccontextmanager

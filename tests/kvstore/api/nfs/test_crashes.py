@@ -35,7 +35,7 @@ from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.api.nfs.mounted import check_status, credentials, keys, mount
 from tests.kvstore.cluster import Cluster, Kvd, within
 
-pytestmark = pytest.mark.never_retried
+pytestmark = [pytest.mark.core, pytest.mark.never_retried]
 
 Restart = Callable[[], str]
 """Kill the node that the client uses, and return the address of a running node."""
@@ -97,6 +97,7 @@ def test_unfinished_saves_survive_crash(node: tuple[str, Restart]) -> None:
         assert within(30, lambda: keys(store) == expected)
 
 
+@pytest.mark.timed
 def test_late_data_replaces_whole_file(node: tuple[str, Restart]) -> None:
     """A client truncates or creates files, but its data arrives after others have changed them.
 
@@ -253,6 +254,7 @@ def test_retried_change_keeps_its_sequence_number() -> None:
     assert all(len(set(attempt)) == 1 for attempt in service.attempts.values())
 
 
+@pytest.mark.timed
 def test_marks_are_removed_once_quorum_returns() -> None:
     """A leftover mark would let late data replace newer data that the client has seen."""
     requested_keys: list[tuple[bytes, ...]] = []

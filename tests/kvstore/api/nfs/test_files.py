@@ -38,6 +38,8 @@ from tests.kvstore.api.nfs.mounted import (
 from tests.kvstore.cluster import Kvd, within
 from tests.kvstore.service.calls import Calls
 
+pytestmark = pytest.mark.core
+
 
 def test_keys_are_files(kvd: Kvd, store: kvstore.Store, volume: MountedVolume) -> None:
     for key, value in {"config/db/host": "db1", "hello": "Hello", "a": "1", "a/b": "2"}.items():
@@ -67,6 +69,7 @@ def test_save_is_one_change(
     assert keys(store) == {"file": "second"}
 
 
+@pytest.mark.timed
 def test_mtime_is_time_of_last_change(store: kvstore.Store, volume: MountedVolume) -> None:
     for _ in range(2):
         start_time = int(time.time())
@@ -75,6 +78,7 @@ def test_mtime_is_time_of_last_change(store: kvstore.Store, volume: MountedVolum
         time.sleep(1)  # so that the next change gets a different mtime
 
 
+@pytest.mark.timed
 def test_times_follow_order_of_changes(store: kvstore.Store, volume: MountedVolume) -> None:
     """`make` relies on this order, even though the node defers storing new files."""
     for name in "stamp", "touched", "new", "touched":
@@ -86,6 +90,7 @@ def test_times_follow_order_of_changes(store: kvstore.Store, volume: MountedVolu
         assert within(10, lambda: all(map(store.get, ("stamp", "new", "touched"))))
 
 
+@pytest.mark.timed
 def test_unfinished_save_is_hidden_from_others(
     store: kvstore.Store, volume: MountedVolume, other_host: MountedVolume
 ) -> None:
@@ -99,6 +104,7 @@ def test_unfinished_save_is_hidden_from_others(
     assert other_host.read("file") == b"new!"
 
 
+@pytest.mark.timed
 def test_empty_file_is_visible_to_all(
     store: kvstore.Store, volume: MountedVolume, other_host: MountedVolume
 ) -> None:
@@ -113,6 +119,7 @@ def test_empty_file_is_visible_to_all(
     assert other_host.stat("newer").size == 0
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("is_late", [False, True])
 def test_last_save_replaces_whole_file(
     store: kvstore.Store, volume: MountedVolume, other_host: MountedVolume, is_late: bool
@@ -128,6 +135,7 @@ def test_last_save_replaces_whole_file(
     assert keys(store) == {"file": "2"}
 
 
+@pytest.mark.timed
 def test_touch_keeps_other_clients_data(store: kvstore.Store, volume: MountedVolume) -> None:
     file = volume.open("file")
     assert within(10, lambda: keys(store) == {"file": ""})
@@ -136,6 +144,7 @@ def test_touch_keeps_other_clients_data(store: kvstore.Store, volume: MountedVol
     assert keys(store) == {"file": "theirs"}
 
 
+@pytest.mark.timed
 def test_write_to_deleted_file(store: kvstore.Store, volume: MountedVolume) -> None:
     volume.save("file", b"1")
     file = volume.open("file")
@@ -196,6 +205,7 @@ def test_file_is_read_at_one_revision(store: kvstore.Store, volume: MountedVolum
     assert volume.read(file) == b"cccccccc"
 
 
+@pytest.mark.timed
 def test_emptied_file_stays_empty_for_client(store: kvstore.Store, volume: MountedVolume) -> None:
     volume.save("file", b"old")
     file = volume.open("file")
@@ -449,6 +459,7 @@ def test_invalid_names_are_rejected(store: kvstore.Store, volume: MountedVolume)
     assert keys(store) == {"dir/": "", "file": "1"}
 
 
+@pytest.mark.timed
 def test_failed_creation_does_not_block_others(store: kvstore.Store, volume: MountedVolume) -> None:
     lease = store.lease_grant(60.0).lease
     lock = lock_key(b"lock", lease).decode()
@@ -460,6 +471,7 @@ def test_failed_creation_does_not_block_others(store: kvstore.Store, volume: Mou
     store.lease_revoke(lease)
 
 
+@pytest.mark.timed
 def test_keys_in_thousands_of_directories(store: kvstore.Store, volume: MountedVolume) -> None:
     for number in range(100):
         store.put(f"{'n' * 47}{number}{'/' * 8000}", "")
@@ -472,6 +484,7 @@ def test_keys_in_thousands_of_directories(store: kvstore.Store, volume: MountedV
     assert time.monotonic() - start_time < 15  # a quadratic algorithm takes 24 s
 
 
+@pytest.mark.timed
 def test_rename_with_thousands_of_subdirectories(
     store: kvstore.Store, volume: MountedVolume
 ) -> None:

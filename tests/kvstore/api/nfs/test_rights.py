@@ -31,6 +31,8 @@ from tests.kvstore.api.nfs.mounted import (
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, tls_flags
 from tests.kvstore.service.fake_node import FakeNode
 
+pytestmark = pytest.mark.core
+
 ALL_ACCESS = 0x3F
 READ_ACCESS = nfs3.ACCESS3_READ | nfs3.ACCESS3_LOOKUP
 WRITE_ACCESS = nfs3.ACCESS3_MODIFY | nfs3.ACCESS3_EXTEND | nfs3.ACCESS3_DELETE

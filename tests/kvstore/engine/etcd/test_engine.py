@@ -29,6 +29,8 @@ from tests.kvstore.engine.etcd.cluster import StartEtcd
 from tests.kvstore.engine.etcd.test_client import soon
 from tests.kvstore.engine.etcd.test_watches import FakeClient, response
 
+pytestmark = pytest.mark.core
+
 
 def new_engine(client: Any) -> EtcdEngine:
     return EtcdEngine(client, "/kv/", EngineConfig(node_id=1), address="")

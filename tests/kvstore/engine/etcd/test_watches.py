@@ -19,6 +19,8 @@ from tests.kvstore.changes import interval
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd, StartEtcd
 from tests.kvstore.service.calls import arguments
 
+pytestmark = pytest.mark.core
+
 
 class FakeClient:
     """A client whose watches receive some `responses`."""
@@ -97,6 +99,7 @@ async def test_equal_watches_stay_open(monkeypatch: pytest.MonkeyPatch) -> None:
     await watches.stop()
 
 
+@pytest.mark.timed
 async def test_poll_cancels_idle_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     client: Any = FakeClient(response(4, created=True))
     watches, position = EtcdWatches(client), kv.kv_watch_position(5, offset=0)

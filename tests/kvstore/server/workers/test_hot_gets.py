@@ -32,6 +32,8 @@ from tests.kvstore.hotcache.in_memory_cache import FAR, hide
 from tests.kvstore.service.calls import PROCEDURES, arguments, header
 from tests.kvstore.service.fake_node import CLUSTER, ITEM, TERM, FakeNode
 
+pytestmark = pytest.mark.core
+
 ABSENT = b"absent"
 OTHER_SPACE = b"other"
 NS_PER_MS = 1_000_000

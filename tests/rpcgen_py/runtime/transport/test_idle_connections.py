@@ -26,6 +26,8 @@ from tests.rpcgen_py.runtime.transport.harness import (
 from tests.rpcgen_py.runtime.transport.service import ECHO, request
 from tests.rpcgen_py.runtime.transport.test_tls import TLS, server_only
 
+pytestmark = pytest.mark.core
+
 HOUR = 3600.0
 FREQUENT_CHECKS = {"evict_after": 0.04}
 """Options with which a server checks its connections every 0.02 seconds."""
@@ -69,6 +71,7 @@ def test_idle_connection_stays_open(serving: Serving, pass_hour: Callable[[], No
             pass_hour()
 
 
+@pytest.mark.timed
 def test_call_may_arrive_in_parts_after_long_pause(
     serving: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,6 +92,7 @@ def test_half_a_call_is_not_kept(serving: Serving, monkeypatch: pytest.MonkeyPat
         assert wait_until_closed(client)
 
 
+@pytest.mark.timed
 def test_optional_tls_waits_for_first_call(
     serving: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:

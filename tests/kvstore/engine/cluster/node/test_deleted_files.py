@@ -22,6 +22,8 @@ from tests.kvstore.cluster import Kvd
 from tests.kvstore.engine.cluster.node.test_node import serving, soon, wait_until
 from tests.kvstore.engine.cluster.replica.group import put
 
+pytestmark = pytest.mark.core
+
 KEY_COUNT = 300
 SETTINGS = {"min_log_size": 1 << 18}
 """A small log size limit, so that the node takes a snapshot early."""
@@ -79,6 +81,7 @@ async def fill(node: Node) -> None:
         await asyncio.gather(*puts)
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize(
     "delete",
     [
@@ -195,6 +198,7 @@ async def test_deleted_lock_does_not_delay_changes(
     assert "rewriting the data" not in caplog.text
 
 
+@pytest.mark.timed
 async def test_directory_of_another_node_is_not_changed(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     async with serving(directory) as node:

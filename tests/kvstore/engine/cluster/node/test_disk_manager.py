@@ -36,6 +36,8 @@ from tests.kvstore.records import message
 from tests.kvstore.storage.faulty_disk import GatedVfs
 from tests.kvstore.storage.reference_log import OWNER, entry
 
+pytestmark = pytest.mark.core
+
 
 async def fill(node: Node, count: int) -> None:
     for _ in range(0, count, 50):
@@ -67,6 +69,7 @@ async def get_rejection(node: Node) -> NodeError | None:
     return None
 
 
+@pytest.mark.timed
 async def test_changes_are_rejected_while_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,6 +89,7 @@ async def test_changes_are_rejected_while_disk_is_full(
             pass
 
 
+@pytest.mark.timed
 async def test_burst_leaves_reserve_for_deletes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

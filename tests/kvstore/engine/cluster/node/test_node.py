@@ -25,6 +25,8 @@ from tests.kvstore.records import entry, message
 from tests.kvstore.service.calls import read_call
 from tests.kvstore.storage.faulty_disk import GatedVfs
 
+pytestmark = pytest.mark.core
+
 SOON = 10.0
 """A timeout in seconds that no call reaches unless something is wrong."""
 
@@ -134,6 +136,7 @@ async def error_codes(operation: Awaitable[object]) -> tuple[int, int]:
     return raised.value.code, getattr(raised.value, "executed", kv.KV_EXECUTED_NO)
 
 
+@pytest.mark.timed
 async def test_failed_sync_stops_node(tmp_path: Path) -> None:
     vfs = GatedVfs()
     async with serving(tmp_path, vfs) as node:
@@ -154,6 +157,7 @@ async def test_failed_sync_stops_node(tmp_path: Path) -> None:
         assert node.get(b"", b"before", revision=0) is not None
 
 
+@pytest.mark.timed
 async def test_full_disk_rejects_changes(tmp_path: Path) -> None:
     vfs = GatedVfs()
     async with serving(tmp_path, vfs) as node:
@@ -204,6 +208,7 @@ THREE_MEMBERS = InitialCluster(
 """The initial members of a cluster. The log begins with one entry per member."""
 
 
+@pytest.mark.timed
 async def test_persisted_position_excludes_unwritten_entries(tmp_path: Path) -> None:
     """Replace entries on disk with new ones, which a crash could still lose.
 

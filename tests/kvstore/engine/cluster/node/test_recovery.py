@@ -38,6 +38,8 @@ from tests.kvstore.storage.reference_log import (
 )
 from tests.kvstore.storage.test_snapshots import MEMBERS
 
+pytestmark = pytest.mark.core
+
 
 def config(directory: Path, node_id: int = 1) -> NodeConfig:
     return NodeConfig(node_id=node_id, data_dir=directory, segment_size=1 << 16, tick=0.01)

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from kvstore.engine.cluster.replica.compaction import Compactor, Retention
 from tests.kvstore.engine.cluster.replica.group import SECOND
 
+pytestmark = pytest.mark.core
+
 
 class FakeStateMachine:
     """A fake state machine with only the fields that the compactor reads."""

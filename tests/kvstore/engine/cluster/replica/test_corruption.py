@@ -19,6 +19,8 @@ from tests.kvstore import changes
 from tests.kvstore.engine.cluster.replica.group import put
 from tests.kvstore.mvcc.state_machines import apply
 
+pytestmark = pytest.mark.core
+
 SECOND = 1_000_000_000
 
 MEMBERS = {1, 2, 3}

@@ -18,6 +18,8 @@ from kvstore.raft.messages import MAX_INDEX
 from tests.kvstore.engine.cluster.replica.group import MS, SECOND, TICK, Group, put
 from tests.kvstore.records import member_change, message
 
+pytestmark = pytest.mark.core
+
 ELECTION_TIMEOUT = ELECTION_TICKS * TICK
 ELECTION_MESSAGES = {
     raft.MESSAGE_VOTE,

@@ -27,6 +27,8 @@ from tests.kvstore.limits.page import documented
 from tests.kvstore.service.calls import FakeReadCall, arguments, read_call
 from tests.kvstore.storage.faulty_disk import GatedVfs
 
+pytestmark = pytest.mark.core
+
 COUNT_ALL = range_op(EVERYTHING, want=kv.KV_WANT_COUNT, min_mod_revision=1)
 """A count with a filter, so that it has to read every key."""
 KEYS_PER_TURN = 10

@@ -10,6 +10,8 @@ from tests.kvstore import changes
 from tests.kvstore.changes import as_command
 from tests.kvstore.engine.cluster.replica.group import MS, SECOND, Group, Member, put
 
+pytestmark = pytest.mark.core
+
 
 def grant(lease: int, ttl_ms: int) -> commands.command:
     return as_command(changes.grant(lease, ttl_ms))

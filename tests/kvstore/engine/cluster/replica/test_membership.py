@@ -21,6 +21,8 @@ from tests.kvstore.engine.cluster.peers.fake_replicas import info
 from tests.kvstore.engine.cluster.replica.group import SECOND, Group, Member
 from tests.kvstore.records import member_change, members, message
 
+pytestmark = pytest.mark.core
+
 COMMIT_INDEX = 5000
 
 

@@ -13,6 +13,8 @@ from kvstore.raft.ready import Append, Ready, SoftState
 from kvstore.raft.state import ReadState
 from tests.kvstore import records
 
+pytestmark = pytest.mark.core
+
 SELF = 1
 
 

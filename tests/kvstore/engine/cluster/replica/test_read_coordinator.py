@@ -11,6 +11,8 @@ from kvstore.engine.cluster.replica.reads import ReadLease
 from kvstore.engine.results import Commit, ReadIndexResult
 from tests.kvstore.engine.cluster.replica.group import MS, SECOND, TICK, Group, Member, put
 
+pytestmark = pytest.mark.core
+
 # The election timeout (20 ticks) minus one tick, reduced by a 10% margin.
 LEASE = 19 * TICK * 9 // 10
 

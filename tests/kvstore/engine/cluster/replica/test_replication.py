@@ -23,6 +23,8 @@ from tests.kvstore.changes import as_command, prefix, put_op, range_op, txn, wat
 from tests.kvstore.engine.cluster.replica.group import MS, SECOND, Group, Member, delete, put
 from tests.kvstore.records import member_change
 
+pytestmark = pytest.mark.core
+
 
 def value(group: Group, node: int, key: bytes) -> bytes | None:
     item = group[node].replica.state_machine.get(b"", key, revision=0)

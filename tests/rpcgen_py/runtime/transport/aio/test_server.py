@@ -62,6 +62,8 @@ from tests.rpcgen_py.runtime.transport.service import (
 )
 from tests.rpcgen_py.runtime.wire.messages import auth, call, opaque, record
 
+pytestmark = pytest.mark.core
+
 
 async def return_later(result: Any) -> Any:
     await asyncio.sleep(0.001)
@@ -312,6 +314,7 @@ def test_signal_during_call_ends_program(arg: str, signal_name: str) -> None:
     assert process.returncode == 7
 
 
+@pytest.mark.timed
 @on_loops
 def test_repeated_pending_call_runs_once(serving: Serving) -> None:
     class Silent(AsyncService):
@@ -484,6 +487,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.timed
 @on_loops
 @pytest.mark.parametrize("fault", FAULTS)
 def test_fault_closes_only_its_connection(serving: Serving, fault: str) -> None:

@@ -43,6 +43,8 @@ from tests.rpcgen_py.runtime.transport.service import (
     requests,
 )
 
+pytestmark = pytest.mark.core
+
 
 def server_threads() -> list[str]:
     return [thread.name for thread in threading.enumerate() if thread.name.startswith("rpc-")]
@@ -57,6 +59,7 @@ def test_asyncio_handler_is_rejected() -> None:
             server.add(Service())
 
 
+@pytest.mark.timed
 def test_busy_clients_do_not_starve_idle_one() -> None:
     """Share one worker between two busy clients and an occasional one."""
     with serving(max_workers=1) as (_, _, address), ExitStack() as stack:
@@ -76,6 +79,7 @@ def test_busy_clients_do_not_starve_idle_one() -> None:
             future.result(STEP_TIMEOUT)
 
 
+@pytest.mark.timed
 def test_number_of_running_handlers_is_limited() -> None:
     with serving(max_workers=3) as (_, service, address), ExitStack() as stack:
         clients = [stack.enter_context(connect(address)) for _ in range(10)]
@@ -111,6 +115,7 @@ def test_failed_future_is_an_error_reply() -> None:
         assert calls[2].result() == b"ok"
 
 
+@pytest.mark.timed
 def test_stop_does_not_wait_for_hanging_handler(caplog: pytest.LogCaptureFixture) -> None:
     release = threading.Event()
 
@@ -132,6 +137,7 @@ def test_stop_does_not_wait_for_hanging_handler(caplog: pytest.LogCaptureFixture
     wait_until(lambda: not server_threads())
 
 
+@pytest.mark.timed
 def test_stop_closes_connection_just_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     accepted = threading.Event()
 
@@ -173,6 +179,7 @@ def test_stop_ends_all_threads() -> None:
     assert not server_threads()
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("deferred", [False, True])
 def test_health_check_works_while_handlers_are_busy(deferred: bool) -> None:
     with serving(max_workers=2) as (_, service, address), ExitStack() as stack:
@@ -285,6 +292,7 @@ def test_connection_ends_if_reply_thread_cannot_start(
         assert "can't start new thread" in caplog.text
 
 
+@pytest.mark.timed
 def test_idle_connection_frees_last_result() -> None:
     class SameResult(Service):
         result = bytes(1000)
@@ -300,6 +308,7 @@ def test_idle_connection_frees_last_result() -> None:
     assert after == before
 
 
+@pytest.mark.timed
 def test_connection_limit_holds_after_clients_reset() -> None:
     limit = 10
     with (
@@ -391,6 +400,7 @@ else:
 """
 
 
+@pytest.mark.timed
 def test_stop_waits_for_starting_connection_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

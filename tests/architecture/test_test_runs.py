@@ -1,0 +1,226 @@
+"""What a run of pytest does about the user's files, the machine, failed tests and hanging ones."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.hanging_tests import MESSAGE
+from tests.machine import usable_cores
+from tests.second_chance import MAX_FAILURES
+
+PROJECT = Path(__file__).parents[2]
+
+CONFTEST = """
+from importlib import import_module
+import_module("tests.machine").prepare()
+pytest_plugins = [
+    "xdist.plugin", "tests.machine", "tests.hanging_tests", "tests.second_chance",
+    "tests.skipped_tests", "tests.worker_scheduling",
+]
+"""
+
+PRELUDE = """
+import ctypes, os, signal, tempfile, threading, time, pytest
+from pathlib import Path
+
+def is_first_time(name="any"):
+    is_first = not Path(name).exists()
+    Path(name).touch()
+    return is_first
+"""
+
+UNSTEADY_TEST = "def test_unsteady(): assert not is_first_time()\n"
+
+
+def run_tests(
+    directory: Path, text: str, *options: str, **variables: str
+) -> subprocess.CompletedProcess[str]:
+    """Run the tests in `text` with the plugins and options that `make test` uses."""
+    (directory / "conftest.py").write_text(CONFTEST)
+    (directory / "test_it.py").write_text(PRELUDE + text)
+    environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
+    environment |= {"PYTHONPATH": str(PROJECT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    basetemp = f"--basetemp={directory}/temporary"
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", basetemp, "--quick", "--second-chance", *options, "."],
+        cwd=directory,
+        env=environment | variables,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+
+
+# ---------------------------------------------------------------------- the machine
+
+
+@pytest.mark.core
+def test_run_has_own_home_and_short_temporary_directory(tmp_path: Path) -> None:
+    (home := tmp_path / "home of the user").mkdir()
+    text = """
+def test_writes():
+    for variable in "HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR":
+        Path(os.environ.get(variable, Path.home()), "file").touch()
+    assert "HISTFILE" not in os.environ
+    assert len(tempfile.gettempdir()) < 10
+    Path("used").write_text(os.environ["HOME"])
+"""
+    variables = ("HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR", "HISTFILE", "TMPDIR")
+    result = run_tests(tmp_path, text, **dict.fromkeys(variables, str(home)))
+    assert result.returncode == 0, result.stdout
+    assert list(home.iterdir()) == []
+    assert not Path((tmp_path / "used").read_text()).exists()
+
+
+@pytest.mark.core
+@pytest.mark.parametrize(
+    ("group", "files", "cores"),
+    [
+        ("0::/", {"cpu.max": "200000 100000\n"}, 2),
+        ("0::/", {"cpu.max": "50000 100000\n"}, 1),
+        ("0::/", {"cpu.max": "max 100000\n"}, 64),
+        ("0::/a/b", {"a/cpu.max": "300000 100000\n", "a/b/cpu.max": "max 100000\n"}, 3),
+        ("3:cpu:/docker/1", {"cpu/cpu.cfs_quota_us": "20\n", "cpu/cpu.cfs_period_us": "10\n"}, 2),
+        ("3:cpu:/", {"cpu/cpu.cfs_quota_us": "-1\n", "cpu/cpu.cfs_period_us": "10\n"}, 64),
+    ],
+)
+def test_cpu_quota_limits_cores(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group: str, files: dict[str, str], cores: int
+) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)))
+    texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in (texts | {"proc/self/cgroup": f"4:memory:/\n{group}\n"}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert usable_cores(tmp_path) == cores
+
+
+@pytest.mark.core
+def test_skips_do_not_depend_on_user_id() -> None:
+    """Root in a container lacks most rights. `NEEDS` in machine.py asks for the right itself."""
+    pattern = re.compile(r"skipif\(\s*os\.gete?uid|if os\.gete?uid.*:\n *pytest\.skip")
+    assert not [path for path in PROJECT.glob("tests/**/*.py") if pattern.search(path.read_text())]
+
+
+def test_core_has_marked_tests_without_timed_ones(tmp_path: Path) -> None:
+    (tmp_path / "test_other.py").write_text("raise ImportError")
+    text = """
+def test_other(): assert False
+@pytest.mark.core
+def test_core(): pass
+@pytest.mark.core
+@pytest.mark.timed
+def test_timed(): assert False
+"""
+    result = run_tests(tmp_path, text, "--core", "-n2")
+    assert (result.returncode, " 1 passed" in result.stdout) == (0, True), result.stdout
+
+
+# ---------------------------------------------------------------------- the second chance
+
+
+def failing_once(count: int) -> str:
+    return f"""
+@pytest.mark.parametrize("name", map(str, range({count})))
+def test_unsteady(name): assert not is_first_time(name)
+"""
+
+
+FAILING_FIXTURE = """
+@pytest.fixture(scope="module")
+def node(): assert not is_first_time()
+@pytest.mark.parametrize("number", range(20))
+def test_unsteady(node, number): pass
+"""
+
+
+@pytest.mark.slow_repetitions
+@pytest.mark.parametrize(
+    "text", [failing_once(MAX_FAILURES), FAILING_FIXTURE], ids=["few tests", "one fixture"]
+)
+def test_few_failures_get_second_chance(tmp_path: Path, text: str) -> None:
+    result = run_tests(tmp_path, text + "def test_steady(): assert is_first_time('steady')", "-n1")
+    assert result.returncode == 0, result.stdout
+    assert "\nUNSTEADY test_it.py::test_unsteady[4]\n" in result.stdout
+
+
+FINAL_FAILURES = {
+    "fails again": "def test_broken(): assert False",
+    "too many": failing_once(MAX_FAILURES + 1),
+    "never retried": f"@pytest.mark.never_retried\n{UNSTEADY_TEST}",
+    "skips then": "def test_it():\n assert not is_first_time()\n pytest.skip()",
+    "is missing then": "if is_first_time():\n def test_it(): assert False",
+    "unlisted skip": f"{UNSTEADY_TEST}def test_skipped(): pytest.skip('unlisted')",
+    "teardown": "@pytest.fixture\ndef node():\n yield\n assert not is_first_time()\n"
+    "def test_it(node): pass",
+    "crash": "def test_it():\n if is_first_time(): os._exit(1)",
+}
+
+
+@pytest.mark.slow_repetitions
+@pytest.mark.parametrize("name", FINAL_FAILURES)
+def test_other_failures_are_final(tmp_path: Path, name: str) -> None:
+    result = run_tests(tmp_path, FINAL_FAILURES[name], "-n1", f"--accepted-skips={os.devnull}")
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED, result.stdout
+    assert re.search(r"1 error|\d failed", result.stdout)
+    assert "== UNSTEADY" not in result.stdout
+
+
+def test_run_that_stops_early_gets_no_second_chance(tmp_path: Path) -> None:
+    result = run_tests(tmp_path, f"{UNSTEADY_TEST}def test_not_run(): assert False", "-x")
+    assert (result.returncode, " 1 failed" in result.stdout) == (1, True), result.stdout
+
+
+# ---------------------------------------------------------------------- hanging tests
+
+
+@pytest.mark.slow
+def test_hanging_test_fails_and_run_goes_on(tmp_path: Path) -> None:
+    """Hang in a test that uses SIGALRM, again while it cleans up, and then in its fixture."""
+    text = """
+@pytest.fixture
+def node():
+    yield
+    time.sleep(1000)
+def wait_in_thread(): time.sleep(1000)
+def test_hangs(node):
+    signal.alarm(0)
+    threading.Thread(target=wait_in_thread, daemon=True).start()
+    try:
+        time.sleep(1001)
+    finally:
+        time.sleep(1002)
+def test_next(): pass
+"""
+    result = run_tests(tmp_path, text, "-n1", "--time-limit=5")
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED, result.stdout
+    for part in (
+        "FAILED test_it.py::test_hangs",
+        "in wait_in_thread",
+        ">           time.sleep(1001)",
+    ):
+        assert part in result.stdout
+    assert MESSAGE in result.stdout
+    assert " 1 failed, 1 passed, 1 error" in result.stdout
+
+
+@pytest.mark.slow
+def test_test_that_hangs_in_c_ends_run(tmp_path: Path) -> None:
+    text = """
+def test_hangs():
+    mutex = ctypes.create_string_buffer(64)
+    for _ in range(2):
+        ctypes.CDLL(None).pthread_mutex_lock(mutex)
+"""
+    result = run_tests(tmp_path, text, "-n1", "--time-limit=5")
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED, result.stdout
+    assert "crashed while running 'test_it.py::test_hangs'" in result.stdout
+    assert re.search(r'test_it.py", line \d+ in test_hangs', result.stdout)
