@@ -240,6 +240,8 @@ def decide(rules: HandshakeRules, statuses: Mapping[str, PeerStatus]) -> Decisio
             continue
         elif reply.code in _FATAL_CODES:
             return AbortStart(f"{address}: {reply.message}")
+        elif _is_reading_log(reply):
+            missing_nodes[address] = PeerStatus(problem=reply.message)
         elif status.node_id not in {0, reply.hello.node} and not reply.hello.cluster_id:
             # In an existing cluster, a new member may have replaced the one that --peers names.
             return AbortStart(
@@ -259,6 +261,11 @@ def decide(rules: HandshakeRules, statuses: Mapping[str, PeerStatus]) -> Decisio
     return _join_existing_cluster(rules, replies) or _form_new_cluster(
         rules, replies, missing_nodes
     )
+
+
+def _is_reading_log(reply: PeerReply | raft.hello_answer) -> bool:
+    """Return True if the node belongs to a cluster, but cannot tell yet to which one."""
+    return reply.code == raft.HELLO_WAIT and not reply.hello.cluster_id
 
 
 def _join_existing_cluster(
@@ -405,7 +412,7 @@ class SeedSearch:
         if is_cluster_reply and hello.cluster_id == self._rules.cluster_id:
             self._on_found(hello, address)
             return hello.node
-        if hello.cluster_id != self._rules.cluster_id:
+        if hello.cluster_id != self._rules.cluster_id and not _is_reading_log(reply):
             self._warn_of_other_cluster(hello, address)
         return 0
 

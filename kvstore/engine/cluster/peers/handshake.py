@@ -176,6 +176,7 @@ class HandshakeResult(NamedTuple):
 
 
 ACCEPTED: Final = HandshakeResult(raft.HELLO_OK)
+STILL_STARTING: Final = HandshakeResult(raft.HELLO_WAIT, "it is still starting")
 
 _JOIN_HINT: Final = (
     "to join another cluster, name its nodes in --peers; to join this one, run `kvctl member add "
@@ -198,13 +199,16 @@ class HandshakeRules:
         *,
         feature_high: int = 1,
         initial_policy: int = 0,
+        has_log: bool = False,
     ) -> None:
         """Start without a cluster. `local_info` holds this node's address and directory id.
 
         `feature_high` is the highest feature level that this node supports. `initial_policy` is the
-        hash of the policy for a new cluster, 0 for none.
+        hash of the policy for a new cluster, 0 for none. `has_log` is True if the node will learn
+        its cluster from its log.
         """
         self.local_info = local_info
+        self.has_log = has_log
         self.initial_policy = initial_policy
         self.incarnation = incarnation
         self.feature_high = feature_high
@@ -344,7 +348,7 @@ class HandshakeRules:
                 f"{hello.feature_high}: update the older one",
             )
         if not self.cluster_id:
-            return ACCEPTED
+            return STILL_STARTING if self.has_log else ACCEPTED
         if hello.cluster_id not in {0, self.cluster_id}:
             return HandshakeResult(
                 raft.HELLO_WRONG_CLUSTER,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PROCEDURES, STEP_TIMEOUT, PeerConnection
-from kvstore.engine.cluster.peers.handshake import HandshakeError
+from kvstore.engine.cluster.peers.handshake import STILL_STARTING, HandshakeError
 from rpcgen_py import parse_address
 from rpcgen_py.errors import NotSentError, ReplyError, RpcError, XdrError
 
@@ -237,6 +237,9 @@ class MemberChannel:
             context.warn(reply.message)
         if reply.code != raft.HELLO_OK:
             self._set_problem(reply.message, is_rejected=True)
+            return False
+        if not peer_cluster_id:
+            self._set_problem(STILL_STARTING.message, is_rejected=True)
             return False
         if peer_cluster_id != context.rules.cluster_id:
             self._set_problem(f"it belongs to cluster {peer_cluster_id:016x}", is_rejected=True)

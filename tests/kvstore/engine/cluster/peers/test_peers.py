@@ -7,6 +7,7 @@ import os
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec import structs
@@ -21,6 +22,7 @@ from tests.kvstore.engine.cluster.peers.fake_replicas import (
     FORWARDED_PROGRAM,
     MemberPair,
     PeerNode,
+    listening_nodes,
     message,
     wait_until,
 )
@@ -228,6 +230,27 @@ async def test_connections_survive_replay_of_old_log(members: MemberPair, third:
     third.highest_id = 2  # node 2 was added, and then removed
     third.connections.update()
     assert third.connections.problem(2) == "it is not a member"
+
+
+async def test_member_without_cluster_is_starting(members: MemberPair, third: PeerNode) -> None:
+    first, _ = members
+    first.members[3] = third.rules.local_info
+    first.connections.update()
+    await wait_until(lambda: first.connections.is_rejected(3))
+    assert first.connections.problem(3) == "it is still starting"
+
+
+async def test_seed_that_reads_its_log_causes_no_warning(
+    third: PeerNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The seed is a member that was added while the third node was down."""
+    async with listening_nodes(4) as (seed,):
+        seed.rules.has_log = True
+        hello = seed.rules.hello = Mock(wraps=seed.rules.hello)
+        third.seeds = [seed.rules.local_info.address]
+        third.join(CLUSTER, third.rules.local_info)
+        await wait_until(lambda: hello.call_count > 2)  # each handshake has two
+    assert "--peers names" not in caplog.text
 
 
 async def test_unknown_members_are_found_through_seed(members: MemberPair, third: PeerNode) -> None:
