@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 from base64 import b64encode
-from functools import cache
 from hashlib import sha256
 from importlib.resources import files
 from time import monotonic
@@ -33,6 +32,7 @@ class StatusPages:
 
     def __init__(self, health: Health) -> None:
         self._health = health
+        self._page = _read_page()  # now, because no descriptor may be free later
         self._overview: Overview | None = None
         self._hot_keys: HottestKeys | None = None
         self._numbers: dict[str, Any] = {}
@@ -46,7 +46,7 @@ class StatusPages:
 
     async def page(self, _: HttpRequest) -> HttpResponse:
         """Return the page, which is the same for all viewers."""
-        return _page()
+        return self._page
 
     async def data(self, request: HttpRequest) -> HttpResponse:
         """Return the statistics, and the names of keys if the viewer may see them."""
@@ -79,8 +79,7 @@ def _json(value: dict[str, Any]) -> HttpResponse:
     return HttpResponse("application/json", msgspec.json.encode(value), headers)
 
 
-@cache
-def _page() -> HttpResponse:
+def _read_page() -> HttpResponse:
     """Read the page. Its Content-Security-Policy allows only its own script and style."""
     text = files(__package__).joinpath("page.html").read_bytes()
     policy = "; ".join(

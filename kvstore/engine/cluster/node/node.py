@@ -356,9 +356,7 @@ class Node(Reader):
 
     def status(self) -> LocalStatus:
         """Return the node's status."""
-        return status_of(
-            self.replica, self.storage.log_bytes(), self._loop.time() - self._started_at
-        )
+        return status_of(self.replica, self.storage.wal.size, self._loop.time() - self._started_at)
 
     # ------------------------------------------------------------------ the leader
 

@@ -15,7 +15,6 @@ from kvstore.storage.directory import read_shared_memory_id, write_shared_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
     from kvstore.config import NodeConfig
     from kvstore.engine.cluster.node.recovery import Recovered
@@ -59,10 +58,6 @@ class NodeStorage:
         free, reserve = self.disk_manager.free_and_reserved_bytes()
         return DiskStats(free, reserve, self.writer.times)
 
-    def log_bytes(self) -> int:
-        """Return the size of the log's files."""
-        return sum(map(_size, self.wal.directory.glob("*")))
-
     @property
     def cache_segment(self) -> str:
         """The name of the shared memory segment that caches hot keys, or "" if there is none."""
@@ -76,13 +71,6 @@ class NodeStorage:
     def cache_stats(self) -> CacheStats | None:
         """Return the statistics of the shared memory, or None if there is none."""
         return None if self._segment is None else self._segment.publisher.stats()
-
-
-def _size(file: Path) -> int:
-    try:
-        return file.stat().st_size
-    except FileNotFoundError:  # a segment that was just renamed or removed
-        return 0
 
 
 def open_segment(config: NodeConfig, vfs: Vfs, cluster_id: int) -> SegmentKeeper | None:
