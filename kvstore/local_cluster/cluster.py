@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 import shutil
 import sys
 import time
@@ -323,7 +324,8 @@ def _last_log_line(node: LocalNode) -> str:
             lines = log.read().decode(errors="replace").split("\n")
     except OSError:
         lines = []
-    return next((line for line in reversed(lines) if line.strip()), "no output")
+    last_line = next((line for line in reversed(lines) if line.strip()), "no output")
+    return re.sub(r"^\S+ (?=kvd: )", "", last_line)  # without its time
 
 
 def node_states(

@@ -28,6 +28,8 @@ from tests.ports import free_ports
 
 pytestmark = pytest.mark.core
 
+TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
+
 
 def cluster(directory: Path, *arguments: str) -> subprocess.CompletedProcess[bytes]:
     """Run `kvctl cluster`. If no port is given for a new cluster, pick an unused one."""
@@ -92,7 +94,7 @@ def test_cluster_lifecycle(directory: Path) -> None:
         assert volume.read("k") == b"v"
     logged = cluster(directory, "logs", "--lines=100").stdout.decode()
     assert logged.count("ready at") == 2
-    assert all(line.startswith("node 1 | ") for line in logged.splitlines())
+    assert all(re.match(rf"node 1 \| {TIME} kvd: ", line) for line in logged.splitlines()), logged
 
     assert cluster(directory, "wipe", "--yes").returncode == 0
     assert not directory.exists()
