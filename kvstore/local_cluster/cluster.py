@@ -43,6 +43,17 @@ _STATUS_PORT_OFFSET: Final = 100
 GRACE: Final = 30.0
 """Seconds that a node gets to stop before it is killed. It may have to save deleted files first."""
 
+_MAX_IDLE: Final = 30.0
+"""Seconds without progress after which a start fails, unless it has a timeout."""
+
+_MAX_WAIT: Final = 1800.0
+"""The limit in seconds for a start without a timeout, because an endless loop looks like work."""
+
+_MIN_DISK_PROGRESS: Final = 1 << 20
+"""Bytes read or written that count as progress. Repeated warnings in a log must not count."""
+
+_WAIT_MESSAGE_INTERVAL: Final = 5.0
+
 
 class StartOptions(NamedTuple):
     """Options for `start`.
@@ -60,8 +71,8 @@ class StartOptions(NamedTuple):
     """Extra `kvd` options for each node."""
     under: Sequence[str] = ()
     """A command to run each node under, such as `taskset -c 1`."""
-    timeout: float = 30.0
-    """Seconds to wait for a leader."""
+    timeout: float | None = None
+    """Seconds to wait until the cluster is ready; None: as long as its nodes make progress."""
     key_file: Path | None = None
     """The file with the cluster key, if it is not the default one."""
 
@@ -80,13 +91,17 @@ class NodeState(NamedTuple):
 
 
 def start(
-    directory: ClusterDirectory, options: StartOptions, report: Callable[[str], None]
+    directory: ClusterDirectory,
+    options: StartOptions,
+    report: Callable[[str], None],
+    on_wait: Callable[[str], None] = lambda _: None,
 ) -> list[LocalNode]:
     """Start the nodes that are not running, wait for a leader, and return the nodes.
 
     This creates the cluster if there is none, and skips nodes that were removed from it. `report`
-    is called with progress messages. If the call fails with `ClusterError` or is interrupted, it
-    stops the nodes that it started.
+    is called with a message for each step, and `on_wait` every few seconds with the reason for a
+    delay. If the call fails with `ClusterError` or is interrupted, it stops the nodes that it
+    started.
     """
     with directory.locked(), ExitStack() as stack:
         sockets: dict[int, list[socket]] = {}  # by port
@@ -104,20 +119,16 @@ def start(
         nodes = _current_members(_load_nodes(directory, options), report)
         stopped = [node for node in nodes if node.pid() is None]
         sockets = sockets or stack.enter_context(listen(node.port for node in stopped))
-        started_nodes: list[LocalNode] = []
-        try:
+        with ExitStack() as on_failure:
             for node in stopped:
                 report(f"starting node {node.id} at {node.address}")
-                started_nodes.append(node)
+                on_failure.callback(_stop_node, node)
                 peers = [peer for peer in nodes if peer != node]
                 launch(node, sockets[node.port], peers, options)
-            nodes = _await_leader(nodes, options, report)
+            nodes = _await_leader(nodes, options, report, on_wait)
             if options.rpcbind:
                 _report_registration(nodes, report)
-        except BaseException:
-            for node in started_nodes:
-                _stop_node(node)
-            raise
+            on_failure.pop_all()
         return nodes
 
 
@@ -250,10 +261,15 @@ def launch(
 
 
 def _await_leader(
-    nodes: Sequence[LocalNode], options: StartOptions, report: Callable[[str], None]
+    nodes: Sequence[LocalNode],
+    options: StartOptions,
+    report: Callable[[str], None],
+    on_wait: Callable[[str], None],
 ) -> list[LocalNode]:
     """Wait until the nodes have a leader. Return the nodes that are still members."""
-    start_time, timeout = time.monotonic(), options.timeout
+    timeout = _MAX_WAIT if options.timeout is None else options.timeout
+    start_time, duration, next_message = time.monotonic(), 0.0, _WAIT_MESSAGE_INTERVAL
+    progress = _Progress()
     report("waiting for a leader")
     while True:
         exited_nodes = [node for node in nodes if node.pid() is None]
@@ -262,7 +278,9 @@ def _await_leader(
         for node in exited_nodes:
             if node in nodes:
                 raise ClusterError(f"node {node.id} exited: {_last_log_line(node)}; see {node.log}")
-        states = node_states(nodes, timeout=1.0, key_file=options.key_file)
+        # On a starved host, a second may never be enough for a reply.
+        call_timeout = max(1.0, min(duration / 10, (timeout - duration) / len(nodes)))
+        states = node_states(nodes, timeout=call_timeout, key_file=options.key_file)
         leader = _agreed_leader(states)
         urls = [_status_page_url(state.reply) for state in states if state.reply is not None]
         if leader is not None and all(urls):  # a starting node reports its status page last
@@ -277,17 +295,64 @@ def _await_leader(
             files = f" --cacert={tls.ca} --cert={tls.cert} --key={tls.key}" if tls else ""
             report(f"for etcd's clients: etcdctl --endpoints={endpoints}{files} put mykey hello")
             return nodes
-        if time.monotonic() - start_time > timeout:
-            missing = [f"node {state.node.id}" for state in states if state.reply is None]
-            reason = f"{', '.join(missing)} did not reply" if missing else "the nodes do not agree"
-            raise ClusterError(f"no leader in {timeout:g} s: {reason}; see {nodes[0].log}")
-        time.sleep(0.05)
+        time.sleep(0.05)  # also lets the nodes finish the work that the calls have caused
+        duration = time.monotonic() - start_time
+        late_nodes, reason = _explain_delay(states)
+        progress.update(late_nodes)
+        advice = f"see {late_nodes[0].log}"
+        if duration >= timeout:
+            raise ClusterError(f"the cluster is not ready after {timeout:g} s: {reason}; {advice}")
+        if options.timeout is None and progress.idle_time >= _MAX_IDLE:
+            raise ClusterError(f"the cluster makes no progress: {reason}; {advice}")
+        if duration >= next_message:
+            next_message = duration + _WAIT_MESSAGE_INTERVAL
+            on_wait(f"still waiting after {duration:.0f} s: {reason}")
+
+
+class _Progress:
+    """A measure of how long the nodes that are not ready have been idle.
+
+    A node works while it runs, waits for a CPU, or uses its disk. Its CPU time would not tell: a
+    starved node gets little, and one that waits for its peers also uses some.
+    """
+
+    def __init__(self) -> None:
+        self.idle_time = 0.0
+        """Seconds of idleness, less those of work. A node that only wakes up briefly adds to it."""
+        self._updated_at = time.monotonic()
+        self._disk_bytes: dict[LocalNode, int] = {}
+
+    def update(self, nodes: Sequence[LocalNode]) -> None:
+        """Count the time since the last update as work if any of these nodes is working."""
+        now = time.monotonic()
+        elapsed, self._updated_at = now - self._updated_at, now
+        is_working = any(node.is_runnable() for node in nodes)
+        self.idle_time = max(self.idle_time + (-elapsed if is_working else elapsed), 0.0)
+        for node in nodes:
+            disk_bytes = node.disk_bytes()
+            if disk_bytes - self._disk_bytes.setdefault(node, disk_bytes) >= _MIN_DISK_PROGRESS:
+                self._disk_bytes[node], self.idle_time = disk_bytes, 0.0
+
+
+def _explain_delay(states: Sequence[NodeState]) -> tuple[list[LocalNode], str]:
+    """Return the nodes that the start waits for, and why."""
+    reasons = {}
+    for state in states:
+        name = f"node {state.node.id}"
+        if state.reply is None:
+            is_named = state.error.startswith(f"{name} ")
+            reasons[state.node] = state.error if is_named else f"{name} ({state.error})"
+        elif not _status_page_url(state.reply):
+            reasons[state.node] = f"{name} is still starting"
+    if reasons:
+        return list(reasons), "; ".join(reasons.values())
+    return [state.node for state in states], "the nodes have not agreed on a leader"
 
 
 def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> None:
     """Ask rpcbind for the store, as a C program does, and report the result if rpcbind runs."""
     try:
-        with Rpcbind(Address("tcp", "127.0.0.1", RPCBIND_PORT), timeout=1.0) as rpcbind:
+        with Rpcbind(Address("tcp", "127.0.0.1", RPCBIND_PORT), timeout=10.0) as rpcbind:
             address = rpcbind.get_address(kv.KV_V1.program, kv.KV_V1.number, "tcp")
     except RpcError:
         return

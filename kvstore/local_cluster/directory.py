@@ -53,6 +53,9 @@ _DATA_FILES: Final = (
 _RESERVED_NAME: Final = re.compile(rf"node-\d+|{TLS_DIRECTORY}|{IDENTITY}")
 """Matches the names that a cluster uses, and the file that marks a node's data directory."""
 
+_KILL_TIMEOUT: Final = 60.0
+"""Seconds for a killed process to end. It still needs a CPU, and its writes must finish."""
+
 
 class ClusterError(Exception):
     """The error for a failed operation on a local cluster. The message says what to do."""
@@ -251,6 +254,22 @@ class LocalNode(NamedTuple):
                                 return int(process.name)
         return None
 
+    def is_runnable(self) -> bool:
+        """Return True if a thread of the node is running, or waiting for a CPU (proc(5))."""
+        with suppress(OSError):  # the process or a thread has ended
+            for thread in Path(f"/proc/{self.pid()}/task").iterdir():
+                if (thread / "stat").read_bytes().rpartition(b") ")[2].startswith(b"R"):
+                    return True
+        return False
+
+    def disk_bytes(self) -> int:
+        """Return how many bytes the node has read from and written to disks, or 0 if unknown."""
+        try:
+            counters = Path(f"/proc/{self.pid()}/io").read_bytes()
+        except OSError:
+            return 0
+        return sum(map(int, re.findall(rb"^(?:read|write)_bytes: (\d+)", counters, re.MULTILINE)))
+
     def launch(self, command: Sequence[str], sockets: Sequence[socket] = ()) -> None:
         """Start the node's process in its own session. Raises `OSError` if that is impossible.
 
@@ -275,19 +294,26 @@ class LocalNode(NamedTuple):
     def stop(self, grace: float) -> bool:
         """Stop the process with SIGTERM and, after `grace` seconds, with SIGKILL.
 
-        Return False if it had to be killed. Raises `PermissionError` if this user may not stop it.
+        Return False if it had to be killed. Raises `PermissionError` if this user may not stop it,
+        and `ClusterError` if it does not end.
         """
         # Not every build of Python has `os.pidfd_open`. But while the lock on `pid_file` is held,
         # the pid cannot have been reused.
         pid = self.pid()
-        for number, timeout in ((signal.SIGTERM, grace), (signal.SIGKILL, 5.0)):
+        for number, timeout in ((signal.SIGTERM, grace), (signal.SIGKILL, _KILL_TIMEOUT)):
             if pid is None or self.pid() != pid:
                 return True
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
+                os.kill(pid, signal.SIGCONT)  # a suspended process would not handle SIGTERM
             deadline = time.monotonic() + timeout
             while self.pid() == pid and time.monotonic() < deadline:
                 time.sleep(0.01)
+        if self.pid() == pid:
+            raise ClusterError(
+                f"node {self.id}: process {pid} was killed, but has not ended in "
+                f"{_KILL_TIMEOUT:g} s; check whether its disk hangs"
+            )
         return False
 
 

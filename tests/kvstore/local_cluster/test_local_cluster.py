@@ -11,7 +11,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -23,7 +23,7 @@ from kvstore.local_cluster import cluster as local_cluster
 from kvstore.local_cluster.directory import ClusterDirectory, ClusterError, LocalNode
 from kvstore.storage.directory import DirectoryLock
 from tests.kvstore.api.nfs.mounted import mount
-from tests.kvstore.cluster import Kvd, kvctl, run_at_terminal, run_in_threads
+from tests.kvstore.cluster import Kvd, kvctl, run_at_terminal, run_in_threads, within
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.core
@@ -364,7 +364,7 @@ def test_process_ignoring_sigterm_is_killed(tmp_path: Path) -> None:
 def silent_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return the directory for a new cluster, whose nodes will never reply."""
     script = tmp_path / "kvd"
-    script.write_text("#!/bin/sh\nexec sleep 60\n")
+    script.write_text("#!/bin/sh\nexec sleep 600\n")
     script.chmod(0o700)
     # `start` looks for kvd next to the Python executable.
     monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
@@ -374,12 +374,99 @@ def silent_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.timed
 def test_start_without_leader_stops_nodes(silent_cluster: Path) -> None:
     options = local_cluster.StartOptions(nodes=2, timeout=0.3)
-    with pytest.raises(ClusterError, match="node 1, node 2 did not reply"):
+    with pytest.raises(ClusterError, match=r"after 0.3 s: node 1 .*; node 2 "):
         local_cluster.start(ClusterDirectory(silent_cluster), options, lambda text: None)
     assert [node.pid() for node in ClusterDirectory(silent_cluster).nodes()] == [None, None]
 
 
-@pytest.mark.timed
+def test_start_obeys_timeout_option(directory: Path) -> None:
+    directory.mkdir()
+    (node,) = ClusterDirectory(directory).create(free_ports(1))
+    node.launch(["sleep", "600"])
+    result = cluster(directory, "start", "--timeout=0.2")
+    assert result.returncode == ExitCode.UNAVAILABLE
+    assert b"the cluster is not ready after 0.2 s: node 1 " in result.stderr
+    assert f"; see {node.log}".encode() in result.stderr
+
+
+class FakeTime:
+    """A replacement for the module `time`, in which each sleep takes a second."""
+
+    def __init__(self) -> None:
+        self.now = 0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, _seconds: float) -> None:
+        self.now += 1
+
+
+@pytest.mark.parametrize(
+    ("is_runnable", "disk_bytes", "timeout", "seconds", "error"),
+    [
+        (lambda now: False, lambda now: 0, None, 30, "makes no progress"),
+        (lambda now: now % 10 == 0, lambda now: now * 100, None, 38, "makes no progress"),
+        (lambda now: now <= 100, lambda now: 0, None, 130, "makes no progress"),
+        (lambda now: False, lambda now: min(now, 100) << 20, None, 130, "makes no progress"),
+        (lambda now: True, lambda now: 0, None, 1800, "is not ready after 1800 s"),
+        (lambda now: False, lambda now: 0, 120, 120, "is not ready after 120 s"),
+    ],
+    ids=["hung", "idle", "starved", "slow disk", "endless loop", "timeout"],
+)
+def test_start_waits_while_node_makes_progress(
+    silent_cluster: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    is_runnable: Callable[[int], bool],
+    disk_bytes: Callable[[int], int],
+    timeout: float | None,
+    seconds: int,
+    error: str,
+) -> None:
+    clock, messages = FakeTime(), []
+    reason = "node 1 is still starting: reading the log"
+    monkeypatch.setattr(local_cluster, "time", clock)
+    monkeypatch.setattr(
+        local_cluster,
+        "node_states",
+        lambda nodes, **_: [local_cluster.NodeState(nodes[0], 1, None, 0.0, reason)],
+    )
+    monkeypatch.setattr(LocalNode, "is_runnable", lambda _: is_runnable(clock.now))
+    monkeypatch.setattr(LocalNode, "disk_bytes", lambda _: disk_bytes(clock.now))
+    options = local_cluster.StartOptions(nodes=1, port=0, timeout=timeout)
+    with pytest.raises(ClusterError, match=f"the cluster {error}: {reason}; see "):
+        local_cluster.start(ClusterDirectory(silent_cluster), options, print, messages.append)
+    assert clock.now == pytest.approx(seconds, abs=2)
+    assert messages[0] == f"still waiting after 5 s: {reason}"
+
+
+def test_busy_process_is_runnable_until_it_is_frozen(tmp_path: Path) -> None:
+    node = LocalNode(1, 9001, tmp_path)
+    node.launch(["sh", "-c", "while :; do :; done"])
+    try:
+        assert within(60, node.is_runnable)
+        os.kill(node.pid(), signal.SIGSTOP)
+        assert within(60, lambda: not node.is_runnable())
+    finally:
+        node.stop(grace=60)
+    assert (node.is_runnable(), node.disk_bytes()) == (False, 0)
+
+
+def test_process_that_survives_sigkill_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = LocalNode(1, 9001, tmp_path)
+    node.launch(["sleep", "600"])
+    try:
+        with monkeypatch.context() as patches:
+            patches.setattr("kvstore.local_cluster.directory.time", FakeTime())
+            patches.setattr(os, "kill", lambda *_: None)
+            with pytest.raises(ClusterError, match="has not ended"):
+                node.stop(grace=30)
+    finally:
+        node.stop(grace=60)
+
+
 def test_ports_are_reserved_during_start(silent_cluster: Path) -> None:
     """Try to bind each port, as another cluster that starts at the same moment would."""
     ports: list[int] = []
@@ -396,7 +483,7 @@ def test_ports_are_reserved_during_start(silent_cluster: Path) -> None:
                     lambda _: None,
                 )
 
-    with pytest.raises(ClusterError, match="did not reply"):
+    with pytest.raises(ClusterError, match="not ready after"):
         local_cluster.start(
             ClusterDirectory(silent_cluster),
             local_cluster.StartOptions(nodes=2, timeout=0.1),
