@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     )
     from rpcgen_py.runtime.transport.limits import (
         TRUSTED as TRUSTED,
+        URGENT as URGENT,
         HandshakeQueue as HandshakeQueue,
         LimitName as LimitName,
         Limits as Limits,

@@ -14,7 +14,7 @@ from kvstore.engine.cluster.replica.interfaces import HashedRange
 from kvstore.mvcc.command_results import RequestError
 from rpcgen_py import NO_REPLY, parse_address
 from rpcgen_py.errors import AuthError, AuthStat, RemoteSystemError
-from rpcgen_py.lowlevel import TRUSTED
+from rpcgen_py.lowlevel import TRUSTED, URGENT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -157,11 +157,20 @@ class RaftService(raft.RAFT_V1AsyncServer):
             self._peers.record_activity(member.node)
         return member
 
+    def _prioritise_member(self, context: Context) -> raft.hello:
+        """Do the same as `_authenticated_member`, and let the connection go before clients.
+
+        Otherwise busy clients could make a follower forward changes faster than it stores them.
+        """
+        member = self._authenticated_member(context)
+        context.state[URGENT] = True
+        return member
+
     # ------------------------------------------------------------------ calls of members
 
     def RAFT_MESSAGE(self, arg: raft.message, context: Context) -> Any:
         # Not async, because it never waits.
-        member = self._authenticated_member(context)
+        member = self._prioritise_member(context)
         if (
             self._node is not None
             # A member cannot vote or acknowledge entries on behalf of another.
@@ -173,13 +182,13 @@ class RaftService(raft.RAFT_V1AsyncServer):
 
     def RAFT_ALIVE(self, context: Context) -> Any:
         # Not async, because it never waits.
-        self._authenticated_member(context)
+        self._prioritise_member(context)
         return NO_REPLY
 
     async def RAFT_SNAPSHOT(
         self, arg: raft.snapshot_chunk, context: Context
     ) -> raft.snapshot_progress:
-        member = self._authenticated_member(context)
+        member = self._prioritise_member(context)
         snapshot_progress: asyncio.Future[raft.snapshot_progress] = (
             asyncio.get_running_loop().create_future()
         )
@@ -218,6 +227,8 @@ class RaftService(raft.RAFT_V1AsyncServer):
     def RAFT_FORWARD(self, arg: raft.forwarded_call, context: Context) -> Any:
         # Not async, because a task would cost as much as the change itself.
         self._authenticated_member(context)
+        # Clients' calls take turns, even if this connection has carried a snapshot before.
+        context.state.pop(URGENT, None)
         handler = self._forwarded_call_handlers.get(arg.program_number)
         if handler is None:
             return raft.forwarded_reply(taken=False, results=b"")

@@ -104,6 +104,10 @@ class AsyncServer:
     set `context.state[TRUSTED]`. The server then never closes that connection for a new one, and
     the calls of others never keep it from starting one.
 
+    Connections that send many calls at once take turns. While `context.state[URGENT]` is set, a
+    connection does not queue with the others. It gets a turn in each iteration of the event loop,
+    which may last as long as a whole round of theirs.
+
     The other arguments are those of `Server`.
 
     Several processes can serve the same addresses. Call `asyncio.run(server.listen(...))` in the

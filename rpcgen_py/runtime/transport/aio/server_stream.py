@@ -16,9 +16,10 @@ from rpcgen_py.runtime.record_marking import RecordError
 from rpcgen_py.runtime.server_core import Call, ServerConnection
 from rpcgen_py.runtime.transport.aio.handlers import DEFERRED, SMALL_CALL
 from rpcgen_py.runtime.transport.aio.sockets import Receiver, receive_buffer, transport_peer
+from rpcgen_py.runtime.transport.aio.turns import ROUND_TIME
 from rpcgen_py.runtime.transport.connection import clamp_delay
 from rpcgen_py.runtime.transport.idleness import IdleEvictor, IdlePolicy
-from rpcgen_py.runtime.transport.limits import TRUSTED, MemoryQuota
+from rpcgen_py.runtime.transport.limits import TRUSTED, URGENT, MemoryQuota
 from rpcgen_py.runtime.transport.listeners import shut_down
 from rpcgen_py.runtime.transport.sockets import MIN_PROGRESS, await_events, unacknowledged_bytes
 
@@ -492,7 +493,7 @@ class ServerStream(Receiver):
         deferred_calls = self._deferred_calls
         call_timeout = runner.limits.call_timeout
         deadline = None if call_timeout is None else monotonic() + call_timeout
-        turn_deadline = 0.0
+        turn_start = 0.0
         calls_left = _CALLS_PER_CLOCK_CHECK if runner.time_slice else 0
         replies: list[bytes] = []
         size = 0
@@ -501,8 +502,9 @@ class ServerStream(Receiver):
             while not is_blocked:
                 if not calls_left:
                     now = monotonic()
-                    turn_deadline = turn_deadline or now + runner.time_slice
-                    if now >= turn_deadline:
+                    turn_start = turn_start or now
+                    turn_time = ROUND_TIME if URGENT in connection.state else runner.time_slice
+                    if now - turn_start >= turn_time:
                         self._hold_back(is_turn_over=True)
                         break
                     calls_left = _CALLS_PER_CLOCK_CHECK
@@ -601,8 +603,12 @@ class ServerStream(Receiver):
             self._transport.pause_reading()
         if (self._runner.is_full or is_turn_over) and not self._is_queued:
             self._is_queued = True
-            wait = self._runner.wait_for_turn if is_turn_over else self._runner.wait_for_room
-            wait(self._on_turn)
+            if not is_turn_over:
+                self._runner.wait_for_room(self._on_turn)
+            elif URGENT in self._connection.state:
+                self._runner.loop.call_soon(self._on_turn)
+            else:
+                self._runner.wait_for_turn(self._on_turn)
 
     def _resume_reading(self) -> None:
         """Resume reading, now that no calls are held back."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 TIME_SLICE: Final = 0.002
 """Seconds that one connection may spend running calls before the next one gets its turn."""
 
-_ROUND_TIME: Final = 0.02
+ROUND_TIME: Final = 0.02
 """Seconds that a round of turns may last before the event loop gets to poll for I/O."""
 
 
@@ -49,13 +49,13 @@ class TurnScheduler:
             self._turn_queue or (self._room_queue and not self.is_full)
         ):
             self._is_round_scheduled = True
-            self._round_deadline = monotonic() + _ROUND_TIME
+            self._round_deadline = monotonic() + ROUND_TIME
             self.loop.call_soon(self._run_round)
 
     def _run_round(self) -> None:
         """Resume the connections that are waiting for their turn or for capacity."""
         self.time_slice = TIME_SLICE
-        self._round_deadline = monotonic() + _ROUND_TIME
+        self._round_deadline = monotonic() + ROUND_TIME
         try:
             while self.time_slice:
                 if self._room_queue and not self.is_full:

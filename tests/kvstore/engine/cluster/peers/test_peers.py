@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine, Sized
 from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec import structs
@@ -15,7 +18,9 @@ from msgspec import structs
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.peers import ConnectionLog
 from kvstore.engine.cluster.replica.interfaces import SnapshotChunk
-from rpcgen_py.runtime.errors import NotSentError, ReplyTimeout, RpcError
+from rpcgen_py.lowlevel import TurnScheduler
+from rpcgen_py.runtime.errors import AuthError, NotSentError, ReplyTimeout, RpcError
+from rpcgen_py.runtime.transport.aio import server_stream
 from tests.kvstore import records
 from tests.kvstore.engine.cluster.peers.fake_replicas import (
     CLUSTER,
@@ -177,6 +182,51 @@ async def test_snapshot_chunks_arrive_in_order(members: MemberPair) -> None:
     ends = [*range(250_000, 2_000_001, 250_000), 2_000_001]
     assert [reply and reply.offset for reply in replies] == ends
     assert second.chunk_receiver.chunks[0].announced == message(2)
+
+
+async def has_to_take_turns(send: Callable[[], object], received: Sized) -> bool:
+    """Send a burst of calls to a slow server. Return whether they queue for a turn."""
+    total, times = len(received) + 500, itertools.count(step=0.005)
+    with (
+        patch.object(server_stream, "monotonic", lambda: next(times)),
+        patch.object(
+            TurnScheduler, "wait_for_turn", autospec=True, side_effect=TurnScheduler.wait_for_turn
+        ) as wait_for_turn,
+    ):
+        for _ in range(500):
+            send()
+        await wait_until(lambda: len(received) == total)
+    return bool(wait_for_turn.called)
+
+
+async def test_raft_messages_do_not_take_turns(members: MemberPair) -> None:
+    first, second = members
+    send = partial(first.connections.send, message(2))
+    assert not await has_to_take_turns(send, second.replica.messages)
+
+
+async def test_forwarded_calls_take_turns_but_snapshots_do_not(members: MemberPair) -> None:
+    """Both use the same connection, so send calls before and after a snapshot."""
+    first, second = members
+    calls, replies = first.connections.calls, list[object]()
+    send_call = partial(calls.forward, 2, FORWARDED_PROGRAM, 6, b"", 60, replies.append)
+    send_chunk = partial(calls.send, 2, make_chunk(0, b"x", 1), replies.append)
+    assert await has_to_take_turns(send_call, second.replica.calls)
+    assert not await has_to_take_turns(send_chunk, second.chunk_receiver.chunks)
+    assert await has_to_take_turns(send_call, second.replica.calls)
+
+
+async def test_stranger_cannot_skip_the_turns(members: MemberPair) -> None:
+    service = members[1].service
+    context: Any = SimpleNamespace(state={})
+    chunk = raft.snapshot_chunk(1, message(2), snapshot_id=7, offset=0, total=1, data=b"x")
+    with pytest.raises(AuthError):
+        service.RAFT_MESSAGE(message(2), context)
+    with pytest.raises(AuthError):
+        service.RAFT_ALIVE(context)
+    with pytest.raises(AuthError):
+        await service.RAFT_SNAPSHOT(chunk, context)
+    assert context.state == {}
 
 
 async def test_chunk_without_reply_is_reported(members: MemberPair) -> None:
