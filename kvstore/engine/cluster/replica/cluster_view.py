@@ -151,10 +151,15 @@ class ClusterView:
         return self._is_majority(lambda node_id: self.is_reachable(node_id, now))
 
     def is_majority_healthier(self, health: NodeHealth) -> bool:
-        """Return True if a majority of the voters is known to be in better health than `health`."""
+        """Return True if a majority of the voters is known to be in better health than `health`.
+
+        This node does not count: `health` is its own, and its last report may be out of date.
+        """
         # The healthiest node has the lowest value, and an unknown one the highest.
         return self._is_majority(
-            lambda node_id: self.health.get(node_id, NodeHealth.UNKNOWN) < health
+            lambda node_id: (
+                node_id != self._node_id and self.health.get(node_id, NodeHealth.UNKNOWN) < health
+            )
         )
 
     def _is_majority(self, condition: Callable[[int], bool]) -> bool:

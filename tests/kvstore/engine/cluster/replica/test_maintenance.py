@@ -37,8 +37,8 @@ class MaintainedGroup(Group):
     unreachable nodes.
     """
 
-    def __init__(self, retention: Retention | None = None, *, seed: int = 1) -> None:
-        super().__init__(3, seed=seed)
+    def __init__(self, retention: Retention | None = None, *, seed: int = 1, size: int = 3) -> None:
+        super().__init__(size, seed=seed)
         self.retention = retention or Retention()
         self.away: set[int] = set()
         self.full: dict[int, str] = {}
@@ -227,6 +227,16 @@ def test_full_leader_is_unavailable_if_others_have_space() -> None:
     assert group.change(leader, put(b"k")).code == kv.KV_UNAVAILABLE
     make_unhealthy(group, "full", *(member.id for member in group.followers()))
     group.run(2 * SECOND)
+    assert group.change(leader, put(b"k")).code == kv.KV_NO_SPACE
+
+
+@pytest.mark.parametrize("size", [1, 2, 3])
+def test_full_leader_does_not_count_its_own_old_health(size: int) -> None:
+    """With the leader, a majority was healthy at the last check. Without it, none is."""
+    group, leader = MaintainedGroup.settled(size=size)
+    make_unhealthy(group, "full", *(member.id for member in group.followers()[1:]))
+    group.run(2 * SECOND)
+    leader.space_error = no_space_error("0 bytes are free")
     assert group.change(leader, put(b"k")).code == kv.KV_NO_SPACE
 
 
