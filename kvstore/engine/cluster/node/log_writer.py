@@ -200,6 +200,8 @@ _MAX_LEADER_WRITE: Final = 2.0
 """Seconds that a write may take on a leader. A slower node should not lead (see `slowness`)."""
 _LEADER_RECOVERY: Final = 20.0
 """Seconds after the last write that exceeded `_MAX_LEADER_WRITE` until the node may lead again."""
+_HANG_FACTOR: Final = 2
+"""A write hangs once it takes this many times as long as the slowest recent one."""
 _MAX_SLOW_WRITES: Final = 16
 """Number of slow writes that are remembered."""
 
@@ -270,6 +272,18 @@ class LogWriter(LogQueue):
             return f"a write to the log has not ended for {now - start:.0f} s"
         seconds = self.longest_write(now - _LEADER_RECOVERY)
         return f"a write to the log took {seconds:.1f} s" if seconds > _MAX_LEADER_WRITE else ""
+
+    def is_hung(self) -> bool:
+        """Return True if the current write is too slow for a leader, and unusual for this disk.
+
+        A disk that is always slow must not hang with each write. If all members had such disks,
+        each leader would hand over to a member that happens to be between two writes.
+        """
+        start = self._write_start
+        if start is None:
+            return False
+        usual_seconds = self.longest_write(start - _LEADER_RECOVERY)
+        return monotonic() - start > max(_MAX_LEADER_WRITE, _HANG_FACTOR * usual_seconds)
 
     def _start_batch(self, is_awaited: bool) -> None:
         """Start writing the next batch."""

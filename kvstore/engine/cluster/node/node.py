@@ -183,6 +183,7 @@ class Node(Reader):
             self._others,
             disk.no_space,
             writer.slowness,
+            writer.is_hung,
             disk.is_damaged,
         )
         self._deleted_file_detector = DeletedFileDetector(

@@ -76,12 +76,14 @@ class Maintenance:
         other_members: OtherMembers,
         no_space: Callable[[], str],
         slow_disk: Callable[[], str],
+        is_disk_hung: Callable[[], bool],
         is_damaged: Callable[[], bool],
     ) -> None:
         """`no_space` returns why this node is short of space, or an empty string.
 
-        `slow_disk` does the same for slow writes to its log. `is_damaged` returns True if damaged
-        files were found on its disk since the node started.
+        `slow_disk` does the same for slow writes to its log, and `is_disk_hung` returns True while
+        one of them hangs. `is_damaged` returns True if damaged files were found on its disk since
+        the node started.
         """
         self._options = options
         self._clock = clock
@@ -89,6 +91,7 @@ class Maintenance:
         self._other_members = other_members
         self._no_space = no_space
         self._slow_disk = slow_disk
+        self._is_disk_hung = is_disk_hung
         self._is_damaged = is_damaged
         self._hasher = ContentHasher(clock)
         self._corruption_monitor = CorruptionMonitor(options.hash_check_ns)
@@ -137,6 +140,7 @@ class Maintenance:
         return raft.health_report(
             no_space=self._no_space()[:256],
             slow_disk=self._slow_disk()[:256],
+            is_disk_hung=self._is_disk_hung(),
             state=state,
             hash=content_hash,
         )
@@ -145,7 +149,7 @@ class Maintenance:
         """Check the health of this node. While it is bad, let others start elections first."""
         slow_disk = self._slow_disk()
         no_space = self._no_space()
-        health = _health_of(slow_disk, no_space)
+        health = _health_of(slow_disk, no_space, is_disk_hung=self._is_disk_hung())
         if health is self._health:
             return
         self._health = health
@@ -278,7 +282,9 @@ class Maintenance:
             health.pop(node_id, None)
             self._corruption_monitor.record_hash(node_id, hashed_range, None)
             return
-        health[node_id] = _health_of(report.slow_disk, report.no_space)
+        health[node_id] = _health_of(
+            report.slow_disk, report.no_space, is_disk_hung=report.is_disk_hung
+        )
         self._corruption_monitor.record_hash(
             node_id, hashed_range, HashResult(report.state, report.hash)
         )
@@ -336,9 +342,9 @@ class Maintenance:
             self._pending_kinds.discard(kind)
 
 
-def _health_of(slow_disk: str, no_space: str) -> NodeHealth:
+def _health_of(slow_disk: str, no_space: str, *, is_disk_hung: bool) -> NodeHealth:
     if slow_disk:
-        return NodeHealth.SLOW_DISK
+        return NodeHealth.HUNG_DISK if is_disk_hung else NodeHealth.SLOW_DISK
     return NodeHealth.NO_SPACE if no_space else NodeHealth.GOOD
 
 

@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from time import monotonic
+from unittest.mock import Mock
 
 import pytest
 
@@ -308,6 +309,31 @@ async def test_long_write_makes_disk_too_slow_for_leader(
         await wait_until(lambda: log.completed == [0, 1])
         now[0] += 2
         assert log.writer.slowness() == ""
+
+
+async def test_disk_hangs_only_during_unusually_long_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the leadership would move back and forth between disks that are all slow."""
+    now = [100.0]
+    monkeypatch.setattr(log_writer, "monotonic", lambda: now[0])
+    async with open_log(tmp_path) as log:
+        write = Mock(wraps=log.writer.write)
+        monkeypatch.setattr(log.writer, "write", write)
+        # The pause before each write, and the seconds after which the write counts as hung.
+        for index, (pause, limit) in enumerate([(1, 2), (1, 6), (19, 14), (21, 2)], 1):
+            now[0] += pause
+            log.vfs.gate.clear()
+            log.append(entries(index, index))
+            await wait_until(lambda: write.call_count == index)  # noqa: B023 (called at once)
+            now[0] += limit
+            assert not log.writer.is_hung()
+            now[0] += 1
+            assert log.writer.is_hung()
+            log.vfs.gate.set()
+            await wait_until(lambda: len(log.completed) == index)  # noqa: B023 (called at once)
+            assert log.writer.slowness()
+            assert not log.writer.is_hung()
 
 
 async def test_write_that_blocks_event_loop_is_logged(

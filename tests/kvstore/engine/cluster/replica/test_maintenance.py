@@ -12,6 +12,7 @@ from kvstore._generated import kv, raft
 from kvstore.engine.cluster.replica.compaction import Retention
 from kvstore.engine.cluster.replica.interfaces import HashedRange
 from kvstore.engine.cluster.replica.maintenance import (
+    CONFIRM_NS,
     STALL_NS,
     TRANSFER_NS,
     Maintenance,
@@ -33,8 +34,8 @@ SLOW_SYNC = 2500 * MS
 class MaintainedGroup(Group):
     """Members with maintenance.
 
-    `full`, `slow` and `damaged` hold the nodes with each kind of disk problem. `away` holds the
-    unreachable nodes.
+    `full`, `slow`, `hung` and `damaged` hold the nodes with each kind of disk problem. `away` holds
+    the unreachable nodes.
     """
 
     def __init__(self, retention: Retention | None = None, *, seed: int = 1, size: int = 3) -> None:
@@ -43,6 +44,7 @@ class MaintainedGroup(Group):
         self.away: set[int] = set()
         self.full: dict[int, str] = {}
         self.slow: dict[int, str] = {}
+        self.hung: dict[int, str] = {}
         self.damaged: set[int] = set()
         self.duplicates: dict[int, str] = {}
         self.mismatches: dict[int, str] = {}
@@ -63,7 +65,8 @@ class MaintainedGroup(Group):
             member.replica,
             FakeOtherMembers(self, node),
             lambda: self.full.get(node, ""),
-            lambda: self.slow.get(node, ""),
+            lambda: self.hung.get(node) or self.slow.get(node, ""),
+            lambda: node in self.hung,
             lambda: node in self.damaged,
         )
 
@@ -265,7 +268,48 @@ def test_leader_stays_while_most_nodes_are_unhealthy(kind: str, alarm: int) -> N
     group.settle()  # an unhealthy leader is better than none
 
 
-@pytest.mark.parametrize("kind", ["full", "slow"])
+@pytest.mark.parametrize("slow_count", [1, 2])
+def test_hung_leader_transfers_although_followers_were_slow(slow_count: int) -> None:
+    group, hung = MaintainedGroup.settled()
+    followers = group.followers()
+    make_unhealthy(group, "slow", *(member.id for member in followers[:slow_count]))
+    group.run(TRANSFER_NS)
+    group.hold_disks(hung)
+    group.propose(hung, put(b"k"))
+    make_unhealthy(group, "hung", hung.id)
+    group.run(CONFIRM_NS + SECOND)
+    leader = group.leader()
+    assert leader in (followers[slow_count:] or followers)
+    term = leader.term
+    group.run(2 * TRANSFER_NS)
+    group.release_disks()
+    group.slow[hung.id] = group.hung.pop(hung.id)
+    group.run(2 * TRANSFER_NS)
+    assert (group.leader(), leader.term) == (leader, term)
+
+
+def test_hung_leader_stays_while_a_follower_hangs_too() -> None:
+    group, leader = MaintainedGroup.settled()
+    term = leader.term
+    make_unhealthy(group, "hung", leader.id, group.followers()[0].id)
+    group.run(3 * TRANSFER_NS)
+    assert (group.leader(), leader.term) == (leader, term)
+
+
+def test_leader_stays_if_all_slow_disks_hang_together() -> None:
+    group, leader = MaintainedGroup.settled()
+    term = leader.term
+    make_unhealthy(group, "slow", *group.nodes)
+    group.run(TRANSFER_NS)
+    # The leader's disk is the first to hang, and the last to recover.
+    for nodes, duration in (([leader.id], SECOND), (group.nodes, TRANSFER_NS)) * 2:
+        group.hung.clear()
+        make_unhealthy(group, "hung", *nodes)
+        group.run(duration)
+    assert (group.leader(), leader.term) == (leader, term)
+
+
+@pytest.mark.parametrize("kind", ["full", "slow", "hung"])
 def test_leader_stays_if_all_disks_fail_and_recover_together(kind: str) -> None:
     group, leader = MaintainedGroup.settled()
     term = leader.term
