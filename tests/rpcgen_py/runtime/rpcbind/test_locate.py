@@ -359,6 +359,12 @@ def test_reachable_address_is_kept(
     assert caplog.messages == []
 
 
+def test_localhost_is_this_host_without_ipv6(bare_host: Path) -> None:
+    Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").write_text("1")
+    registered = Address("tcp", "127.0.0.1", 1025)
+    assert find_reachable_address(registered, "localhost", SERVICE, timeout=1) == registered
+
+
 def test_loopback_of_other_host_is_rejected(bare_host: Path) -> None:
     """Look up a server on another host's loopback. The client must not call its own loopback."""
     registered_address = Address("tcp", "127.0.0.1", 1025)
