@@ -107,9 +107,11 @@ class ClientProtocol(Receiver):
     def send(self, message: bytes) -> None:
         """Send a one-way call at once, after the posted ones.
 
-        The call is not batched with later ones.
+        The call is batched with later ones only while the server is not reading.
         """
-        if self._outgoing:
+        if self.writing_paused:  # in Python 3.12 and 3.13, a write costs as much as all queued ones
+            self.post(message)
+        elif self._outgoing:
             self._outgoing.append(message)
             self._flush()
         elif not self._transport.is_closing():
