@@ -58,8 +58,8 @@ class CoreChannel:
         """Connect to a host, or to `tcp://HOST:PORT`. Raises `RpcError` and ValueError."""
         if "://" not in host:
             # Failed queries leave cycles that hold the frames of all callers, and so the instrument
-            # and its link. A generator's frame ends that chain.
-            (host,) = (_find_instrument(name, timeout) for name in [host])
+            # and its link. A generator's frame ends that chain, unless it runs to its end.
+            host = next(_find_instrument(name, timeout) for name in [host])
         self.address = parse_address(host)
         if self.address.transport != "tcp":
             raise ValueError(f"{host!r}: VXI-11 needs TCP; write HOST or tcp://HOST:PORT")
