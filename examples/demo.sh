@@ -37,12 +37,11 @@ start() {
     first=${first:-$!}
 }
 
-# A new node answers when it has met the others and there is a leader.
+# A new node answers when it has met the others and there is a leader. A busy machine takes long.
 wait_for() {
-    tries=0
+    deadline=$(($(date +%s) + 120))
     until kvctl --server="localhost:$1" --timeout=2 health >/dev/null 2>&1; do
-        tries=$((tries + 1))
-        if [ "$tries" -ge 20 ]; then
+        if [ "$(date +%s)" -ge "$deadline" ] || grep -qs ERROR "$directory"/kvd-*.log; then
             echo "the nodes did not start; their output:" >&2
             tail -n 20 "$directory"/kvd-*.log >&2
             exit 1

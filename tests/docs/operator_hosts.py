@@ -110,13 +110,13 @@ def _make_commands(directory: Path) -> Path:
     for name, script in {
         # Like the real sudo, this drops the user's KVCTL_* variables.
         "sudo": 'unset ${!KVCTL_*}; exec "$@"',
-        "systemctl": f'exec {sys.executable} {PROJECT}/tests/docs/systemctl.py "$@"',
+        "systemctl": f'exec "{sys.executable}" "{PROJECT}/tests/docs/systemctl.py" "$@"',
         # The home directory of each host has the host's name.
         "scp": f'eval "to=\\${{$#}}"; cp -r "${{@:1:$#-1}}" "{directory}/${{to%:}}/"',
         # Installing pip takes most of venv's time, so use the pip among the dependencies.
         "python3": f"""\
-[ "$2" = venv ] || exec {Path(sys.executable).resolve()} "$@"
-{Path(sys.executable).resolve()} -m venv --without-pip "$3" || exit
+[ "$2" = venv ] || exec "{Path(sys.executable).resolve()}" "$@"
+"{Path(sys.executable).resolve()}" -m venv --without-pip "$3" || exit
 echo {dependencies} > "$(echo "$3"/lib/python*/site-packages)/dependencies.pth"
 printf '#!/bin/sh\nexec %s -m pip "$@"\n' "$3/bin/python3" > "$3/bin/pip"
 chmod +x "$3/bin/pip"

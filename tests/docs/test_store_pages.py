@@ -201,7 +201,7 @@ def test_migration_to_etcd(etcd: EtcdCluster, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_demo_with_etcd_cleans_up(etcd: EtcdCluster, tmp_path: Path) -> None:
-    script = f"KVCTL_TLS=1 ETCD_NAME=mine sh {PROJECT}/examples/demo-etcd.sh"
+    script = f"KVCTL_TLS=1 ETCD_NAME=mine sh '{PROJECT}/examples/demo-etcd.sh'"
     result = run_with_etcd(etcd, script, tmp_path, TMPDIR=str(tmp_path))
     assert result.returncode == 0, result.stderr
     assert re.search(r"^OK \(replicated by etcd, revision \d+\)$", result.stdout, re.MULTILINE)

@@ -11,6 +11,7 @@ from typing import Self
 
 import pytest
 
+from tests.machine import require
 from tests.network_namespaces import first_line, stop
 
 HERE = Path(__file__).parent
@@ -87,6 +88,7 @@ class DirectServer:
     """A C server that does not use rpcbind. It has its own ports and a Unix socket."""
 
     def __init__(self, program: Path, path: Path, *, buffer: int = 0) -> None:
+        require("::1")  # it listens there, too
         self._command = [str(program), str(buffer), str(path)]
         self.buffer = buffer
         self._path = path

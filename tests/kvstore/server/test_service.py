@@ -30,7 +30,7 @@ def test_systemd_accepts_unit(tmp_path: Path) -> None:
         pytest.skip("needs systemd-analyze (systemd)")
     unit = tmp_path / "kvd.service"
     text = (SYSTEMD_FILES / unit.name).read_text()
-    unit.write_text(text.replace("/opt/sunrpc-kv/bin/kvd", str(Path(command("kvd")).absolute())))
+    unit.write_text(text.replace("/opt/sunrpc-kv/bin/kvd", f'"{command("kvd")}"'))
     for check in (("verify", "--man=no"), ("security", "--offline=true", "--threshold=30")):
         result = run("systemd-analyze", *check, unit)
         assert result.returncode == 0, result

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 from typing import TYPE_CHECKING
@@ -151,7 +152,7 @@ def test_closed_pipe_ends_command_silently(words: tuple[str, ...]) -> None:
 
 
 def test_command_starts_without_standard_streams() -> None:
-    words = f"{sys.executable} -m rpcgen_py.cli.main --help"
+    words = f"{shlex.quote(sys.executable)} -m rpcgen_py.cli.main --help"
     result = subprocess.run(
         ["sh", "-c", f"{words} <&- >&-"], stderr=subprocess.PIPE, timeout=30, check=False
     )

@@ -17,6 +17,7 @@ from rpcgen_py.runtime.address import Address
 from rpcgen_py.runtime.context import Peer
 from rpcgen_py.runtime.record_marking import RecordError, RecordParser
 from rpcgen_py.runtime.server_core import Call, ServerConnection, ServerCore
+from tests.machine import has
 from tests.rpcgen_py.runtime.transport.harness import (
     SERVERS,
     TRANSPORTS,
@@ -301,6 +302,7 @@ def run_server(kind: str, directory: Path, *, strict: bool) -> Iterator[dict[str
         addresses = {
             transport: server.listen(listen_address(transport, directory))
             for transport in TRANSPORTS
+            if has("::1") or not transport.endswith("6")
         }
         server.start()
         yield addresses
@@ -350,7 +352,9 @@ def send(sock: socket.socket, data: bytes) -> None:
 
 
 @every_case
-@pytest.mark.parametrize("transport", ["tcp", "tcp6", "unix"])
+@pytest.mark.parametrize(
+    "transport", ["tcp", pytest.param("tcp6", marks=pytest.mark.needs("::1")), "unix"]
+)
 def test_streams_with_whole_data(servers: Servers, transport: str, case: Case) -> None:
     with connect(servers[case.strict][transport]) as sock:
         send(sock, case.stream + NEXT_CALL)
@@ -382,7 +386,7 @@ def test_streams_split_at_every_byte(servers: Servers, case: Case) -> None:
                 assert is_closed(sock)
 
 
-@pytest.mark.parametrize("transport", ["udp", "udp6"])
+@pytest.mark.parametrize("transport", ["udp", pytest.param("udp6", marks=pytest.mark.needs("::1"))])
 @pytest.mark.parametrize(
     "case",
     [case for case in CASES if not case.framed],

@@ -15,6 +15,7 @@ from kvstore._generated import etcd_pb2 as pb
 from tests.kvstore.api.etcd.against_etcd.refusals import CAUSES, documented_errors, listed_refusal
 from tests.kvstore.api.etcd.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.cluster import ROOT, started
+from tests.machine import require
 from tests.operation_counts import operation_counts
 
 SEED = int(os.environ.get("SUNRPC_KV_SEED") or 0)
@@ -32,6 +33,7 @@ def compare_with_etcd(*options: str) -> tuple[int, str]:
 
     It needs a process of its own, because other tests fork, which gRPC does not allow.
     """
+    require("large /dev/shm")  # the stores keep their data there
     if find_etcd() is None:
         pytest.skip(NO_ETCD)
     if find_spec("grpc") is None:

@@ -19,6 +19,7 @@ from tests.kvstore.api.etcd.against_etcd.stores import directory_in_memory
 from tests.kvstore.api.etcd.attacks import ATTACKS, LARGE_KEY, SMALL_KEYS, Attacker
 from tests.kvstore.api.etcd.nodes import ApiCluster, encode, post
 from tests.kvstore.cluster import Kvd, fetch, resident_memory
+from tests.machine import require
 
 pytestmark = pytest.mark.slow
 
@@ -52,6 +53,7 @@ class Target(NamedTuple):
 def target() -> Iterator[Target]:
     raise_connection_limit()
     # A slow disk would cause elections of its own.
+    require("large /dev/shm")
     with directory_in_memory() as directory, ApiCluster(Path(directory)) as cluster:
         with kvstore.connect(cluster.servers, timeout=60) as store:
             store.put(LARGE_KEY, bytes(1_000_000))

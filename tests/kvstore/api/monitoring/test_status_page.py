@@ -322,8 +322,11 @@ def test_advice_to_start_members_only_if_majority_is_stopped() -> None:
     ("client", "server", "host"),
     [
         (socket.AF_INET, "127.0.0.1", "127.0.0.1"),
-        (socket.AF_INET6, "::1", "::1"),
-        (socket.AF_INET6, "127.0.0.1", "::ffff:127.0.0.1"),  # how Java connects to IPv4
+        pytest.param(socket.AF_INET6, "::1", "::1", marks=pytest.mark.needs("::1")),
+        # How Java connects to IPv4.
+        pytest.param(
+            socket.AF_INET6, "127.0.0.1", "::ffff:127.0.0.1", marks=pytest.mark.needs("::1")
+        ),
     ],
 )
 def test_socket_owner_is_the_connected_user(

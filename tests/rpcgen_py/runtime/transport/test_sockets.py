@@ -176,7 +176,9 @@ def without_privilege() -> Iterator[None]:
 @pytest.mark.slow
 @needs_root
 @over_tcp_and_udp
-@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
+@pytest.mark.parametrize(
+    "host", ["127.0.0.1", pytest.param("[::1]", marks=pytest.mark.needs("::1"))]
+)
 def test_reserved_source_port(transport: str, host: str, connect: Connecting) -> None:
     with serving(f"{transport}://{host}:0") as (_, service, address):
         for _ in range(3):
