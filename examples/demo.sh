@@ -37,11 +37,18 @@ start() {
     first=${first:-$!}
 }
 
+has_node_ended() {
+    for node in $nodes; do
+        kill -0 "$node" 2>/dev/null || return 0
+    done
+    return 1
+}
+
 # A new node answers when it has met the others and there is a leader. A busy machine takes long.
 wait_for() {
     deadline=$(($(date +%s) + 120))
     until kvctl --server="localhost:$1" --timeout=2 health >/dev/null 2>&1; do
-        if [ "$(date +%s)" -ge "$deadline" ] || grep -qs ERROR "$directory"/kvd-*.log; then
+        if [ "$(date +%s)" -ge "$deadline" ] || has_node_ended; then
             echo "the nodes did not start; their output:" >&2
             tail -n 20 "$directory"/kvd-*.log >&2
             exit 1

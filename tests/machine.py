@@ -150,6 +150,13 @@ def _may_create_namespaces() -> bool:
     return subprocess.run(probe, capture_output=True, check=False).returncode == 0
 
 
+def _has_reserved_ports() -> bool:
+    """Return True if root may use the ports below 1024, and others may not. Docker lets all."""
+    setting = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+    is_open = setting.exists() and int(setting.read_text()) < 1024
+    return not is_open and _is_root_with(_NET_BIND_SERVICE)
+
+
 class Need(NamedTuple):
     is_met: Callable[[], bool]
     reason: str
@@ -165,9 +172,7 @@ NEEDS = {
     "packet captures": Need(
         lambda: _is_root_with(_NET_RAW, _NET_ADMIN), "needs root's right to capture packets"
     ),
-    "reserved ports": Need(
-        lambda: _is_root_with(_NET_BIND_SERVICE), "needs root's right to use ports below 1024"
-    ),
+    "reserved ports": Need(_has_reserved_ports, "needs ports that only root may use"),
     "many files": Need(
         lambda: resource.getrlimit(resource.RLIMIT_NOFILE)[1] >= _OPEN_FILES,
         f"needs {_OPEN_FILES:,} open files (ulimit -Hn)",
