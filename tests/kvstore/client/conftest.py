@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from kvstore.client import call_runner
 from tests.kvstore import cluster as processes
 from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.client.fake_cluster import Cluster
@@ -38,3 +41,16 @@ def store(cluster: Cluster, connect: Callable[..., Any]) -> Iterator[Any]:
     """Yield a store from each library, connected to the in-memory cluster."""
     with connect(cluster.servers) as store:
         yield store
+
+
+@pytest.fixture
+def skip_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    """Return a function that advances the clock of all clients. Their timers do not notice."""
+    skips: list[float] = []
+
+    def clock(*_clock_id: int) -> float:
+        return time.monotonic() + sum(skips)
+
+    fake_time = SimpleNamespace(**vars(time) | {"clock_gettime": clock, "monotonic": clock})
+    monkeypatch.setattr(call_runner, "time", fake_time)
+    return skips.append
