@@ -6,7 +6,7 @@ import asyncio
 import gc
 import random
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
@@ -26,6 +26,7 @@ from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import within
 
 A, B, C, D = (f"tcp://{name}:1" for name in "abcd")
+SOCKET, OTHER_SOCKET = "unix:///run/kvd/socket", "unix:///run/kvd-2/socket"
 
 
 @pytest.fixture
@@ -43,10 +44,15 @@ def status_with_members(*addresses: str) -> Any:
     return SimpleNamespace(header=header, status=status)
 
 
-def tried_addresses(error: KvError, attempts: int) -> list[str]:
-    """Return the addresses that a client configured with A and B tries if all raise `error`."""
-    nodes = NodeSelector([A, B])
-    nodes.members.update(status_with_members("a:1", "c:1", "d:1"))
+def tried_addresses(
+    error: KvError,
+    attempts: int,
+    configured: Sequence[str] = (A, B),
+    member_addresses: Sequence[str] = ("a:1", "c:1", "d:1"),
+) -> list[str]:
+    """Return the addresses that a client tries if all raise `error`."""
+    nodes = NodeSelector(configured)
+    nodes.members.update(status_with_members(*member_addresses))
     plan = RetryPlan(nodes, deadline=60.0, is_write=True, repeatable=True, random=lambda: 0.5)
     addresses: list[str] = []
     while len(addresses) < attempts:
@@ -64,6 +70,36 @@ def test_each_round_tries_another_member(error: KvError) -> None:
 
 def test_busy_error_does_not_try_other_members() -> None:
     assert tried_addresses(errors.NodeBusyError("busy", code=kv.KV_BUSY), 3) == [A, A, A]
+
+
+@pytest.mark.parametrize("sockets", [[SOCKET], [SOCKET, OTHER_SOCKET]])
+@pytest.mark.parametrize(
+    "error",
+    [
+        errors.DeadlineExceededError("no reply"),
+        errors.NotLeaderError("x", code=kv.KV_NOT_LEADER, leader_address="localhost:2"),
+    ],
+)
+def test_client_of_unix_sockets_never_uses_tcp(error: KvError, sockets: list[str]) -> None:
+    assert set(tried_addresses(error, 9, sockets, ["localhost:1", "localhost:2"])) == set(sockets)
+
+
+def test_client_of_unix_sockets_lets_followers_forward() -> None:
+    nodes = NodeSelector([SOCKET, OTHER_SOCKET])
+    plan = RetryPlan(nodes, deadline=60.0, is_write=True, repeatable=True, random=lambda: 0.5)
+    step = plan.next(0.0)
+    assert not isinstance(step, Sleep)
+    assert step.hops == 0
+
+
+def test_client_of_both_transports_finds_the_leader() -> None:
+    error = errors.NotLeaderError("x", code=kv.KV_NOT_LEADER, leader_address="b:1")
+    assert tried_addresses(error, 3, [SOCKET, A]) == [SOCKET, A, B]
+
+
+def test_node_cannot_send_its_client_to_a_unix_socket() -> None:
+    error = errors.NotLeaderError("x", code=kv.KV_NOT_LEADER, leader_address=SOCKET)
+    assert SOCKET not in tried_addresses(error, 9)
 
 
 def test_members_are_tried_after_configured_nodes_fail() -> None:
@@ -85,7 +121,9 @@ def test_members_are_tried_after_configured_nodes_fail() -> None:
         ([A], {C, "tcp://[fd00::1]:1"}),
         ([A, "tcp://localhost:1"], {C, "tcp://[fd00::1]:1"}),
         (["tcp://localhost:1"], {"tcp://127.0.0.1:2"}),
-        (["unix:///run/kvd.sock"], {"tcp://localhost:1", "tcp://127.0.0.1:2"}),
+        ([SOCKET], set()),
+        ([SOCKET, "tcp://localhost:1"], {"tcp://127.0.0.1:2"}),
+        ([SOCKET, A], {C, "tcp://[fd00::1]:1"}),
     ],
 )
 def test_client_accepts_only_usable_addresses(configured: list[str], accepted: set[str]) -> None:
