@@ -95,16 +95,15 @@ class CallQueues:
 
         The time until the latest `progress` does not count: it is added to `deadline`.
         """
-        counted_from = self._clock()
+        patience = deadline.time - self._clock()
         while not has_turn():
             remaining = deadline.time - self._clock()
             if remaining <= 0:
                 return False
             yield Sleep(min(remaining, check_interval), event)
-            progress_time = max(source.time for source in progress)
-            if progress_time > counted_from and not deadline.is_fixed:
-                deadline.time += progress_time - counted_from
-                counted_from = progress_time
+            if not deadline.is_fixed:
+                progress_time = max(source.time for source in progress)
+                deadline.time = max(deadline.time, progress_time + patience)
         return self._clock() < deadline.time
 
 

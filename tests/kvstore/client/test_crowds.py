@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import pytest
 
 import kvstore
+from tests.kvstore.client import fake_cluster
 from tests.kvstore.cluster import Cluster
 
 TIMEOUT = 20.0
@@ -231,3 +232,19 @@ def test_crowd_gets_no_error(
     count = min(count, MAX_CALLERS.get(work, count))
     errors = run(real_cluster.servers, work, f"{work.__name__}/{count}", count)
     assert not Counter(repr(error) for error in errors if error is not None)
+
+
+@pytest.mark.parametrize("work", [put_get_delete, keys_with_ttl])
+async def test_time_to_start_a_crowd_does_not_count(
+    cluster: fake_cluster.Cluster, skip_time: Callable[[float], None], work: Work
+) -> None:
+    """The event loop needs longer than the timeout to start all tasks, and sends nothing before."""
+    timeout = 600.0
+
+    async def start_slowly(number: int) -> None:
+        skip_time(timeout / 10)
+        await work(Caller(store, None, "crowd", f"crowd/{number}"))
+
+    cluster.nodes[0].faults.append("busy")  # the first call needs time for a second attempt
+    async with kvstore.connect_async(cluster.servers, timeout=timeout) as store:
+        await asyncio.gather(*map(start_slowly, range(70)))
