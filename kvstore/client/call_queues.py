@@ -34,6 +34,9 @@ MAX_CONCURRENT_PAGES: Final = 7
 CHECK_INTERVAL: Final = 1.0
 """Seconds between checks of whether it is a caller's turn, where Ctrl-C can prevent a wake-up."""
 
+_MAX_LATENESS: Final = 0.01
+"""Seconds by which a waiting call may give up too late. Equal timeouts differ by less."""
+
 
 class Deadline:
     """The time at which a call gives up. Unless it `is_fixed`, waiting for a turn postpones it.
@@ -72,7 +75,7 @@ class CallQueues:
     def __init__(self, new_event: Callable[[], WakeEvent], clock: Callable[[], float]) -> None:
         """Create events with `new_event`. The driver's `Sleep` steps must accept them."""
         self.new_event = new_event
-        self._clock = clock
+        self.clock = clock
         # Some reads succeed without a majority, so their replies say nothing about changes.
         self.read_progress = read_progress = Progress(clock)
         self.change_progress = change_progress = Progress(clock)
@@ -90,21 +93,35 @@ class CallQueues:
         deadline: Deadline,
         progress: Iterable[Progress],
         check_interval: float = inf,
+        patience: float | None = None,
     ) -> Flow[bool]:
         """Wait until `has_turn` returns True, which `event` signals. Return False at `deadline`.
 
-        The time until the latest `progress` does not count: it is added to `deadline`.
+        The time until the latest `progress` does not count: `deadline` moves to `patience` seconds
+        after it. By default, those are the seconds that are left now.
         """
-        patience = deadline.time - self._clock()
-        while not has_turn():
-            remaining = deadline.time - self._clock()
-            if remaining <= 0:
-                return False
-            yield Sleep(min(remaining, check_interval), event)
+        if patience is None:
+            patience = deadline.time - self.clock()
+        while True:
             if not deadline.is_fixed:
                 progress_time = max(source.time for source in progress)
                 deadline.time = max(deadline.time, progress_time + patience)
-        return self._clock() < deadline.time
+            remaining = deadline.time - self.clock()
+            if remaining <= 0 or has_turn():
+                return remaining > 0
+            yield Sleep(min(remaining, check_interval), event)
+
+
+class _Waiter:
+    """A call in a queue. It leaves at most `patience` seconds after the last progress."""
+
+    __slots__ = ("event", "next_event", "patience")
+
+    def __init__(self, event: WakeEvent, patience: float) -> None:
+        self.event = event
+        self.patience = patience
+        self.next_event: WakeEvent | None = None
+        """The event of the next waiter, if that one has no timer until this one leaves."""
 
 
 class CallQueue:
@@ -122,7 +139,7 @@ class CallQueue:
         """The number of slots after the next reply."""
         # Weak references, because an exception such as Ctrl-C can keep a call from `release`.
         self._holders: set[ref[Deadline]] = set()
-        self._waiters: OrderedDict[Deadline, WakeEvent] = OrderedDict()
+        self._waiters: OrderedDict[Deadline, _Waiter] = OrderedDict()
         self._mutex = threading.RLock()  # a signal handler may make a call
 
     def acquire(self, deadline: Deadline) -> Flow[None]:
@@ -132,12 +149,28 @@ class CallQueue:
         if len(holders) < self._slots and not self._waiters:
             holders.add(ref(deadline, holders.discard))
             return
-        event = self._queues.new_event()
+        queues = self._queues
+        patience = deadline.time - queues.clock()
+        waiter = _Waiter(queues.new_event(), patience)
         with self._mutex:
-            self._waiters[deadline] = event
+            # A call needs no timer while the one ahead would give up first. Otherwise, a whole
+            # crowd wakes up once per timeout, and keeps this process from reading its replies.
+            ahead = next(reversed(self._waiters.values()), None)
+            needs_timer = True
+            if ahead and ahead.patience <= patience + _MAX_LATENESS and not deadline.is_fixed:
+                needs_timer, ahead.next_event = False, waiter.event
+                waiter.patience = max(patience, ahead.patience)
+            self._waiters[deadline] = waiter
             self._admit_waiters()
-        has_turn = yield from self._queues.wait_for_turn(
-            lambda: ref(deadline) in holders, event, deadline, (self._progress,)
+        if not needs_timer:
+            yield Sleep(inf, waiter.event)
+            waiter.event = queues.new_event()
+        has_turn = yield from queues.wait_for_turn(
+            lambda: ref(deadline) in holders,
+            waiter.event,
+            deadline,
+            (self._progress,),
+            patience=patience,
         )
         if not has_turn:
             raise DeadlineExceededError(
@@ -158,7 +191,7 @@ class CallQueue:
             if has_reply:
                 self._progress.record()
             with self._mutex:
-                self._waiters.pop(deadline, None)
+                self._remove_waiter(deadline)
                 self._admit_waiters()
 
     def slow_down(self) -> None:
@@ -168,7 +201,13 @@ class CallQueue:
     def _admit_waiters(self) -> None:
         holders, waiters = self._holders, self._waiters
         while waiters and len(holders) < self._slots:
-            deadline, event = next(iter(waiters.items()))
+            deadline, waiter = next(iter(waiters.items()))
             holders.add(ref(deadline, holders.discard))
-            event.set()
-            waiters.pop(deadline, None)  # last, so that Ctrl-C cannot lose the waiter
+            waiter.event.set()
+            self._remove_waiter(deadline)
+
+    def _remove_waiter(self, deadline: Deadline) -> None:
+        waiter = self._waiters.get(deadline)
+        if waiter is not None and waiter.next_event is not None:
+            waiter.next_event.set()
+        self._waiters.pop(deadline, None)  # last, so that Ctrl-C cannot lose a waiter

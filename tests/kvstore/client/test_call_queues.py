@@ -8,6 +8,8 @@ from typing import Any
 from weakref import ref
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from kvstore import errors
 from kvstore._generated import kv
@@ -106,6 +108,36 @@ def test_waiting_call_times_out_without_replies(make_call: Callable[[], StoreCal
     (error,) = crowd.errors
     assert isinstance(error, errors.DeadlineExceededError)
     assert not error.may_have_executed
+
+
+def test_waiting_crowd_does_not_wake_up_together() -> None:
+    crowd = Crowd()
+    crowd.start_calls(put, CROWD)
+    crowd.driver.now += TIMEOUT
+    assert sum(end_time <= crowd.driver.now for end_time, _ in crowd.sleeping.values()) == 1
+    crowd.wake_sleepers()
+    assert len(crowd.errors) == CROWD - MAX_CONCURRENT_CHANGES
+
+
+@given(st.lists(st.tuples(st.sampled_from([1, 2, 5]), st.booleans()), max_size=10))
+def test_each_waiting_call_keeps_its_own_timeout(calls: list[tuple[int, bool]]) -> None:
+    """Each call has a timeout, and may be abandoned."""
+    crowd = Crowd()
+    crowd.driver.now = 1000.0
+    crowd.start_calls(put, MAX_CONCURRENT_CHANGES)
+    flows = [crowd.runner.run(put(), timeout) for timeout, _ in calls]
+    for flow in flows:
+        crowd.resume(flow)
+    for flow, (_, is_abandoned) in zip(flows, calls, strict=True):
+        if is_abandoned:
+            del crowd.sleeping[flow]
+            flow.close()
+    for second in range(1, 6):
+        crowd.driver.now += 1
+        for _ in calls:
+            crowd.wake_sleepers()
+        late_calls = [t for t, is_abandoned in calls if t <= second and not is_abandoned]
+        assert len(crowd.errors) == len(late_calls)
 
 
 def test_replies_of_one_store_fit_into_the_limit_of_a_node() -> None:
