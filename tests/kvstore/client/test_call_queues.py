@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Callable
+from heapq import heappop, heappush
 from typing import Any
 from weakref import ref
 
@@ -260,3 +262,46 @@ def test_full_session_gets_fewer_changes_for_a_while() -> None:
         crowd.reply_to_all()
     assert counts == sorted(counts)
     assert (counts[0], counts[-1]) == (1, MAX_CONCURRENT_CHANGES)
+
+
+def test_slow_cluster_is_not_flooded_with_retries() -> None:
+    """The leader works through its calls in order, even those that the client has abandoned."""
+    timeout, cost, count = 20.0, 0.01, 2000
+    driver = FakeDriver([], step_cost=0.0)
+    runner = driver.runner(3)
+    steps: list[tuple[float, int, Flow[Any], Any, bool]] = []  # a heap, by the time of their end
+    sleeping: dict[Flow[Any], Sleep] = {}
+    numbers = itertools.count()
+    busy_until, attempts = driver.now, 0
+
+    def resume(flow: Flow[Any], step: Any = None, *, is_late: bool = False) -> None:
+        nonlocal busy_until, attempts
+        try:
+            if is_late:
+                step = flow.throw(errors.DeadlineExceededError("late", may_have_executed=True))
+            else:
+                step = flow.send(driver.perform(step) if isinstance(step, Send) else None)
+        except StopIteration:
+            return
+        if isinstance(step, Send):
+            attempts += 1
+            busy_until = max(busy_until, driver.now) + cost
+            end_time = min(busy_until, driver.now + step.stall_timeout)
+            heappush(steps, (end_time, next(numbers), flow, step, end_time < busy_until))
+        elif step.event is None:
+            heappush(steps, (driver.now + step.seconds, next(numbers), flow, None, False))
+        else:
+            sleeping[flow] = step
+
+    for _ in range(count):
+        resume(runner.run(keepalive(), timeout))
+    while steps:
+        driver.now, _, flow, step, is_late = heappop(steps)
+        resume(flow, step, is_late=is_late)
+        while sleeping and sleeping[flow := next(iter(sleeping))].event.is_set():
+            del sleeping[flow]
+            resume(flow)
+            if flow in sleeping:  # keep the order of the queue
+                sleeping = {flow: sleeping.pop(flow)} | sleeping
+    assert not sleeping
+    assert attempts < 1.2 * count

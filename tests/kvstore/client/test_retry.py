@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvstore import errors
 from kvstore.client.flow import Sleep
-from kvstore.client.retry import FIRST_AVOIDANCE, Attempt, NodeSelector, RetryPlan
+from kvstore.client.retry import FIRST_AVOIDANCE, SLOWNESS_MEMORY, Attempt, NodeSelector, RetryPlan
 from kvstore.errors import KvError
 
 A, B, C = "tcp://a:1", "tcp://b:1", "tcp://c:1"
@@ -303,6 +303,16 @@ def test_hung_node_is_abandoned_early() -> None:
         else:
             now += step.seconds
     assert attempts == [(A, 1.5), (B, 1.5), (A, 3.0), (B, 3.0), (A, 6.0), (B, 6.0)]
+
+
+def test_slow_reply_lengthens_attempts_for_a_while() -> None:
+    nodes = NodeSelector([A, B])
+    nodes.record_latency(1.0, now=0.0)
+    nodes.record_latency(0.001, now=1.0)
+    for now, seconds in ((2.0, 4.0), (SLOWNESS_MEMORY, 1.5)):
+        step = make_plan(nodes, repeatable=True, deadline=100.0).next(now)
+        assert isinstance(step, Attempt)
+        assert step.seconds == seconds
 
 
 def test_unrepeatable_change_gets_whole_timeout() -> None:
