@@ -168,6 +168,18 @@ class Lifecycle(Generic[L]):
         self._retired: list[L] = []
         super().__init__()
 
+    @property
+    def keepalive(self) -> float:
+        """Seconds of silence until the client checks whether the server is alive."""
+        return self._settings.keepalive
+
+    @keepalive.setter
+    def keepalive(self, seconds: float) -> None:
+        if seconds != self._settings.keepalive:
+            self._settings = self._settings._replace(keepalive=seconds)
+            for link in self._links:
+                link.keepalive.seconds = seconds
+
     def after_fork(self) -> None:
         """Leave the links to the parent process."""
         for link in self._links:

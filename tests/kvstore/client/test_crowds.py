@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 import pytest
@@ -248,3 +250,22 @@ async def test_time_to_start_a_crowd_does_not_count(
     cluster.nodes[0].faults.append("busy")  # the first call needs time for a second attempt
     async with kvstore.connect_async(cluster.servers, timeout=timeout) as store:
         await asyncio.gather(*map(start_slowly, range(70)))
+
+
+def test_slow_node_is_not_taken_for_dead(
+    cluster: fake_cluster.Cluster, connect: Callable[..., Any], skip_time: Callable[[float], None]
+) -> None:
+    """A node that works through a crowd's calls does not even reply to keepalive calls."""
+    engine = cluster.nodes[0].engine
+    apply = engine.result
+
+    def apply_after(pause: Callable[[float], None], seconds: float, command: Any) -> Any:
+        pause(seconds)
+        return apply(command)
+
+    with connect(cluster.servers, timeout=3000.0) as store:
+        engine.result = partial(apply_after, skip_time, 100.0)
+        store.put("k", "v")
+        engine.result = partial(apply_after, time.sleep, 1.5)
+        store.delete("k")
+    assert len(cluster.headers("KV_DELETE")) == 1

@@ -308,8 +308,8 @@ def test_hung_node_is_abandoned_early() -> None:
 def test_slow_reply_lengthens_attempts_for_a_while() -> None:
     nodes = NodeSelector([A, B])
     nodes.record_latency(1.0, now=0.0)
-    nodes.record_latency(0.001, now=1.0)
     for now, seconds in ((2.0, 4.0), (SLOWNESS_MEMORY, 1.5)):
+        nodes.record_latency(0.001, now)
         step = make_plan(nodes, repeatable=True, deadline=100.0).next(now)
         assert isinstance(step, Attempt)
         assert step.seconds == seconds
