@@ -11,8 +11,6 @@ import pytest
 
 from tests.network_namespaces import command
 
-pytestmark = pytest.mark.core
-
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 PROJECT = tomllib.loads(PYPROJECT.read_text())["project"]
 

@@ -209,7 +209,7 @@ def test_next(): pass
     ):
         assert part in result.stdout
     assert MESSAGE in result.stdout
-    assert " 1 failed, 1 passed, 1 error" in result.stdout
+    assert re.search(" 1 failed, 1 passed,.* 1 error", result.stdout)
 
 
 @pytest.mark.slow

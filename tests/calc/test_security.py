@@ -16,8 +16,6 @@ from tests.certificates import authority
 from tests.kerberos_realm import ALICE, Realm
 from tests.network_namespaces import command
 
-pytestmark = pytest.mark.core
-
 INTERFACE = Path(__file__).parents[2] / "interfaces" / "calc.x"
 
 NETNAME = "unix.1000@example.com"

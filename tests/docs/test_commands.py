@@ -18,8 +18,6 @@ from rpcgen_py.cmdline.argument_parser import COMPLETE, OneLineErrorParser
 from tests.kvstore.cluster import ENVIRONMENT, Kvd
 from tests.source_tree import copy_source
 
-pytestmark = pytest.mark.core
-
 PROJECT = Path(__file__).resolve().parents[2]
 COMMANDS = ("kvctl", "kvd", "rpcgen-py", "calc-server", "calc-client", "ipc_suite")
 

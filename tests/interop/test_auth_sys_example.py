@@ -21,8 +21,6 @@ from tests.interop.c_programs import PROJECT, require_tools
 from tests.kvstore.cluster import OPTIONS, started
 from tests.network_namespaces import first_line
 
-pytestmark = pytest.mark.core
-
 EXAMPLE = PROJECT / "examples" / "auth_sys"
 
 

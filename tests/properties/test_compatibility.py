@@ -34,8 +34,6 @@ if TYPE_CHECKING:
 
     from rpcgen_py.runtime.interpreter.types import Concrete
 
-pytestmark = pytest.mark.core
-
 
 def flatten_value(unit: ir.Unit, type_: ir.Type, value: Any) -> Iterator[int | bytes]:
     """Yield the numbers, lengths, flags and bytes of a value.

@@ -25,7 +25,7 @@ from tests.properties.codec_agreement import (
     compile_and_import,
 )
 
-pytestmark = [pytest.mark.core, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -13,7 +13,7 @@ from tests.network_namespaces import command
 from tests.recorded.cluster import load_history, read_history, restore_files
 from tests.recorded.versions import for_each_version
 
-pytestmark = [pytest.mark.core, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 LATER_RELEASE = [sys.executable, "-m", "tests.kvstore.later_release"]
 """The kvd of a simulated future release, which supports feature level 2."""
 

@@ -20,8 +20,6 @@ from rpcgen_py.cmdline.command_group import is_closed_pipe
 from tests.network_namespaces import run_in_process
 from tests.other_systems import System
 
-pytestmark = pytest.mark.core
-
 
 def run_command(*words: str | Path) -> str:
     result = run_in_process(main, *words)

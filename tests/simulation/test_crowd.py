@@ -8,7 +8,7 @@ import pytest
 
 from tests.simulation.crowd import Crowd
 
-pytestmark = [pytest.mark.core, pytest.mark.never_retried, pytest.mark.slow]
+pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 
 def test_crowd_sees_every_event_in_order(caplog: pytest.LogCaptureFixture) -> None:

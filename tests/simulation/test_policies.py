@@ -19,7 +19,7 @@ from tests.kvstore import changes as make
 from tests.simulation.store import Nodes
 from tests.simulation.world import MS, Activity
 
-pytestmark = [pytest.mark.core, pytest.mark.never_retried]
+pytestmark = pytest.mark.never_retried
 
 _TIMEOUT = 200 * MS
 

@@ -25,8 +25,6 @@ from ipc_suite.channels.transports import TRANSPORTS
 from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 from tests.network_namespaces import command
 
-pytestmark = pytest.mark.core
-
 
 def benchmark(*options: str, directory: Path) -> subprocess.CompletedProcess[str]:
     argv = [command("ipc_suite"), "benchmark", "--iterations=200", *options]

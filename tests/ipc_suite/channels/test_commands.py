@@ -22,8 +22,6 @@ from tests.ipc_suite.channels.clients import read_line
 from tests.ipc_suite.conftest import run
 from tests.network_namespaces import command
 
-pytestmark = pytest.mark.core
-
 
 @contextmanager
 def running(*arguments: str, setting: str = "") -> Iterator[subprocess.Popen[str]]:

@@ -17,8 +17,6 @@ from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import run
 from tests.network_namespaces import command
 
-pytestmark = pytest.mark.core
-
 
 def leftovers(name: str) -> list[Path]:
     return list(DIRECTORY.glob(f"ipc_suite.*.{name}-*"))

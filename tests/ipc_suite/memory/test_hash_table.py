@@ -27,8 +27,6 @@ from tests.breakpoints import fork, killed_at_each_step, was_killed
 from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import EACH_STEP
 
-pytestmark = pytest.mark.core
-
 KEYS = st.binary(max_size=2)
 
 

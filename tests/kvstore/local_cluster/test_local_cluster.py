@@ -26,8 +26,6 @@ from tests.kvstore.api.nfs.mounted import mount
 from tests.kvstore.cluster import Kvd, kvctl, run_at_terminal, run_in_threads, within
 from tests.ports import free_ports
 
-pytestmark = pytest.mark.core
-
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 
 
@@ -467,6 +465,7 @@ def test_process_that_survives_sigkill_is_reported(
         node.stop(grace=60)
 
 
+@pytest.mark.timed
 def test_ports_are_reserved_during_start(silent_cluster: Path) -> None:
     """Try to bind each port, as another cluster that starts at the same moment would."""
     ports: list[int] = []

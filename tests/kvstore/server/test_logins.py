@@ -24,8 +24,6 @@ from tests.certificates import authority
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, started, tls_flags, within
 from tests.network_namespaces import command
 
-pytestmark = pytest.mark.core
-
 LOGIN: dict[str, Any] = {"user": "app", "password": "a:secret", "timeout": 60}
 PUBLIC_STATUS = '[[allow]]\noperations = ["status"]\n'
 

@@ -20,8 +20,6 @@ from kvstore.cli.exit_codes import ExitCode
 from kvstore.errors import KvError, PermissionDeniedError
 from tests.kvstore.cluster import KEY_FILE, Cluster, Kvd, kvctl
 
-pytestmark = pytest.mark.core
-
 APP = """\
 [[allow]]
 operations = ["read", "write", "lease", "status"]

@@ -34,8 +34,6 @@ from tests.kvstore import records
 from tests.kvstore.storage.faulty_disk import Crash, Fault, FaultyDisk, fail_at_each_call
 from tests.kvstore.storage.reference_log import OWNER
 
-pytestmark = pytest.mark.core
-
 DIRECTORY = Path("/data/snapshots")
 MEMBERS = records.members(1, 2, 3, learners=(4,))
 

@@ -28,8 +28,6 @@ from rpcgen_py.runtime._generated.rpcsec_gss import (
 from tests.rpcgen_py.capture.calc import CALC, call, reply
 from tests.rpcgen_py.runtime.wire.messages import record
 
-pytestmark = pytest.mark.core
-
 LARGE_SIZE = 16_000_000
 
 RPCSEC_GSS = 6

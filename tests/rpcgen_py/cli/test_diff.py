@@ -10,8 +10,6 @@ import pytest
 
 from tests.rpcgen_py.cli.conftest import Run, write
 
-pytestmark = pytest.mark.core
-
 OLD = """\
 #include "common.x"
 enum state { IDLE, BUSY };

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from tests.rpcgen_py.conftest import CompileText
 
-pytestmark = pytest.mark.core
-
 DEEP = """
 struct leaf { opaque id[3]; string name<4>; bool flag; };
 union kind switch (unsigned which) { case 1: leaf one; case 2: case 3: leaf many<2>; };

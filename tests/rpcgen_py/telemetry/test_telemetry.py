@@ -34,8 +34,6 @@ from sunrpc_calc._generated.calc import (
 )
 from sunrpc_calc.service import Calculator1
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def connected_client() -> Callable[..., object]:

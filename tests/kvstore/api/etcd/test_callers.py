@@ -21,8 +21,6 @@ from tests.kvstore.cluster import fetch
 from tests.kvstore.service.fake_node import FakeNode
 from tests.kvstore.service.test_accounts import ACCOUNTS, Clock
 
-pytestmark = pytest.mark.core
-
 LOOPBACK, NETWORK = "127.0.0.1", "192.0.2.1"
 OTHER = "192.0.2.9"
 LOCAL_PEER = Peer("tcp", LOOPBACK, port=9, local_host=LOOPBACK)

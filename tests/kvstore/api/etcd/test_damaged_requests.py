@@ -22,8 +22,6 @@ from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import eventually
 from tests.kvstore.service.fake_node import ITEM, FakeNode
 
-pytestmark = pytest.mark.core
-
 SEEDS = 400
 
 PUT = {"request_put": {"key": b"k", "value": b"v"}}

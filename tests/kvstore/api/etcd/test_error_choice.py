@@ -13,8 +13,6 @@ from tests.kvstore.api.etcd.test_keys import error
 from tests.kvstore.api.etcd.test_watches import grpc_stream, put
 from tests.kvstore.api.http.http2_client import connect_http2
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:

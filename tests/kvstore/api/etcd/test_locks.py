@@ -20,8 +20,6 @@ from tests.kvstore.api.etcd.test_grpc_api import GRPC, PREFIX_SIZE, frame
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import within
 
-pytestmark = pytest.mark.core
-
 LEASE_IDS = count(0xA0)
 
 

@@ -39,8 +39,6 @@ from tests.kvstore.cluster import eventually, fetch, started, within
 from tests.kvstore.service.fake_node import FakeNode
 from tests.ports import free_ports
 
-pytestmark = pytest.mark.core
-
 PUT = frame(pb.PutRequest(key=b"k"))
 RENEWAL = frame(pb.LeaseKeepAliveRequest(ID=1))
 NO_LEADER = {"grpc-status": "14", "grpc-message": "etcdserver: no leader"}

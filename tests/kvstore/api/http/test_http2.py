@@ -16,8 +16,6 @@ from tests.kvstore.api.http.handlers import Endless, Gate, echo
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import eventually
 
-pytestmark = pytest.mark.core
-
 
 async def test_requests_are_answered_concurrently() -> None:
     gate = Gate()

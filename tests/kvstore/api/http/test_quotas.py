@@ -23,8 +23,6 @@ from tests.kvstore.api.http.handlers import Endless, Gate, echo
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
 from tests.kvstore.cluster import eventually
 
-pytestmark = pytest.mark.core
-
 MIB = 1 << 20
 
 

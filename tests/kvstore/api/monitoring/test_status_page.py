@@ -40,8 +40,6 @@ from tests.kvstore.client.shared_keys import SharedKeys
 from tests.kvstore.service.fake_node import FakeNode, call_service
 from tests.machine import NOBODY
 
-pytestmark = pytest.mark.core
-
 HOSTILE = b"<script>alert(1)</script>"
 BOTH_KEYS = {HOSTILE.decode(), "plain"}
 

@@ -35,7 +35,7 @@ from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.api.nfs.mounted import check_status, credentials, keys, mount
 from tests.kvstore.cluster import Cluster, Kvd, within
 
-pytestmark = [pytest.mark.core, pytest.mark.never_retried]
+pytestmark = pytest.mark.never_retried
 
 Restart = Callable[[], str]
 """Kill the node that the client uses, and return the address of a running node."""

@@ -38,8 +38,6 @@ from tests.kvstore.api.nfs.mounted import (
 from tests.kvstore.cluster import Kvd, within
 from tests.kvstore.service.calls import Calls
 
-pytestmark = pytest.mark.core
-
 
 def test_keys_are_files(kvd: Kvd, store: kvstore.Store, volume: MountedVolume) -> None:
     for key, value in {"config/db/host": "db1", "hello": "Hello", "a": "1", "a/b": "2"}.items():

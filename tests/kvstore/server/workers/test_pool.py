@@ -31,8 +31,6 @@ from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from tests.kvstore.cluster import eventually
 from tests.kvstore.service.fake_node import FakeNode
 
-pytestmark = pytest.mark.core
-
 
 async def test_no_worker_starts_after_stop(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Check that stopping does not wait out the backoff before the next restart."""

@@ -26,8 +26,6 @@ from tests.rpcgen_py.runtime.transport.harness import (
 from tests.rpcgen_py.runtime.transport.service import ECHO, request
 from tests.rpcgen_py.runtime.transport.test_tls import TLS, server_only
 
-pytestmark = pytest.mark.core
-
 HOUR = 3600.0
 FREQUENT_CHECKS = {"evict_after": 0.04}
 """Options with which a server checks its connections every 0.02 seconds."""

@@ -22,8 +22,6 @@ from tests.kvstore.cluster import Kvd
 from tests.kvstore.engine.cluster.node.test_node import serving, soon, wait_until
 from tests.kvstore.engine.cluster.replica.group import put
 
-pytestmark = pytest.mark.core
-
 KEY_COUNT = 300
 SETTINGS = {"min_log_size": 1 << 18}
 """A small log size limit, so that the node takes a snapshot early."""

@@ -27,8 +27,6 @@ from tests.kvstore.engine.cluster.node.simulated_snapshots import (
 from tests.kvstore.records import members
 from tests.kvstore.storage.faulty_disk import Crash, FaultyDisk
 
-pytestmark = pytest.mark.core
-
 MAX_STEPS = 20_000
 """Number of events after which a simulation should have ended."""
 

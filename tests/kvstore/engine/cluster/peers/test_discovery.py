@@ -32,8 +32,6 @@ from kvstore.engine.cluster.peers.handshake import HandshakeRules
 from kvstore.storage.directory import NO_DIRECTORY_ID
 from tests.kvstore.engine.cluster.peers.fake_replicas import PeerNode, info, rules, wait_until
 
-pytestmark = pytest.mark.core
-
 DiscoveryTask = asyncio.Task[FormCluster | JoinCluster]
 
 

@@ -26,8 +26,6 @@ from tests.kvstore import changes
 from tests.kvstore.engine.cluster.replica.group import MS, SECOND, TICK, Group, Member, put
 from tests.simulation.nodes import persisted_commit_index
 
-pytestmark = pytest.mark.core
-
 SLOW_SYNC = 2500 * MS
 
 

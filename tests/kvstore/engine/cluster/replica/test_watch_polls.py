@@ -26,8 +26,6 @@ from tests.kvstore.changes import interval, prefix, single, watch_args
 from tests.kvstore.engine.cluster.replica.group import MS, Group, put
 from tests.kvstore.mvcc.state_machines import apply
 
-pytestmark = pytest.mark.core
-
 KEYS = st.lists(st.sampled_from(b"\0ab\xff"), max_size=3).map(bytes)
 
 

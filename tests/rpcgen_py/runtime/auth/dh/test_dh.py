@@ -47,8 +47,6 @@ from tests.rpcgen_py.runtime.transport.harness import (
 from tests.rpcgen_py.runtime.transport.service import ECHO
 from tests.rpcgen_py.runtime.wire.messages import auth as packed_auth
 
-pytestmark = pytest.mark.core
-
 AUTH_DH = 3
 
 ALICE, CALC = "unix.1000@example.com", "unix.calc@example.com"
