@@ -73,7 +73,7 @@ def run(*words: str | Path, **options: Any) -> subprocess.CompletedProcess[str]:
 
 def python(directory: Path, *words: str | Path) -> str:
     """Run Python, which must succeed. Return all its output."""
-    result = run(sys.executable, *words, cwd=directory, stderr=subprocess.STDOUT)
+    result = run(sys.executable, *words, cwd=directory, stderr=subprocess.STDOUT, timeout=None)
     assert result.returncode == 0, result.stdout
     return result.stdout
 

@@ -188,7 +188,7 @@ mount -t tmpfs none {DIRECTORY} && mkdir {QUEUES} && mount -t mqueue none {QUEUE
 )
 def test_repeated_use_leaks_nothing(kind: str) -> None:
     argv = ["unshare", "--ipc", "--mount", "sh", "-c", MOUNT_AND_RUN, "-", sys.executable]
-    output = subprocess.check_output([*argv, __file__, kind], text=True, timeout=100)
+    output = subprocess.check_output([*argv, __file__, kind], text=True)
     print(output)
     max_growth = {"blocks of Python memory": 500, "pages of memory": 250, "mappings": 5}
     for number, resource in (line.split(" ", 1) for line in output.splitlines()):

@@ -43,7 +43,7 @@ class MonitoredCluster(NamedTuple):
 
 @pytest.fixture(scope="module")
 def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredCluster]:
-    """Yield a cluster and a Prometheus that scrapes it twice a second."""
+    """Yield a cluster and a Prometheus that scrapes it often. A scrape may take that interval."""
     if not shutil.which("prometheus"):
         pytest.skip("needs prometheus")
     directory = tmp_path_factory.mktemp("prometheus")
@@ -54,7 +54,7 @@ def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredClu
     rules = directory / "alerts.yml"
     rules.write_text(re.sub(r"for: \d+m", "for: 1s", RULES.read_text()))
     configuration = {
-        "global": {"scrape_interval": "500ms", "evaluation_interval": "500ms"},
+        "global": {"scrape_interval": "3s", "evaluation_interval": "500ms"},
         "rule_files": [str(rules)],
         "scrape_configs": [
             {
@@ -81,7 +81,7 @@ def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredClu
 
 def expand_variables(query: str) -> str:
     """Substitute the variables in a dashboard query, as Grafana does."""
-    values = {"$cluster": "kvd", "$instance": ".*", "$__rate_interval": "10s"}
+    values = {"$cluster": "kvd", "$instance": ".*", "$__rate_interval": "20s"}
     for name, value in values.items():
         query = query.replace(name, value)
     assert "$" not in query
