@@ -317,11 +317,11 @@ class Server:
         with selectors.DefaultSelector() as selector, self._wake_sender, self._wake_receiver:
             selector.register(self._wake_receiver, selectors.EVENT_READ)
             while not self._stopped.is_set:
-                for listener in self._listeners[listener_count:]:
-                    listener_count += 1
-                    if listener.address.transport != "udp":
-                        selector.register(listener.socket, selectors.EVENT_READ, listener)
                 try:
+                    for listener in self._listeners[listener_count:]:
+                        listener_count += 1
+                        if listener.address.transport != "udp":
+                            selector.register(listener.socket, selectors.EVENT_READ, listener)
                     for key, _ in selector.select(self._sweep_interval):
                         if key.data is None:
                             self._wake_receiver.recv(_MAX_WAKE_BYTES)
@@ -331,17 +331,18 @@ class Server:
                         next_sweep = monotonic() + self._sweep_interval
                         self._sweep()
                 except Exception:
-                    log.exception("accepting connections failed")
+                    if not self._stopped.is_set:  # `stop` may have closed the listeners already
+                        log.exception("accepting connections failed")
 
     def _accept(self, listener: Listener) -> bool:
-        """Accept a connection. Return False if the process that bound the socket has closed it."""
+        """Accept a connection. Return False if this process or another has closed the socket."""
         address = listener.address
         try:
             sock, source = listener.socket.accept()
         except (BlockingIOError, ConnectionAbortedError):  # another process was faster
             return True
         except OSError as error:
-            if error.errno == errno.EINVAL:
+            if error.errno == errno.EINVAL or self._stopped.is_set:
                 return False
             if not (self._evictor.is_shortage(address, error) and self._make_room()):
                 # Pause before the next attempt, unless `_wake` is called.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import selectors
 import socket
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import threading
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
 
 import pytest
@@ -418,3 +420,36 @@ def test_stop_waits_for_starting_connection_thread(
         assert starting.wait(STEP_TIMEOUT)
         server.stop()
         assert wait_until_closed(peer)
+
+
+@pytest.mark.parametrize("step", ["register", "select"])
+def test_late_accepting_thread_ends_quietly(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, step: str
+) -> None:
+    """`stop` closes the listeners first on a busy machine, or if Ctrl-C interrupts `start`."""
+    threads: SimpleQueue[threading.Thread] = SimpleQueue()
+    has_stopped = threading.Event()
+    method = getattr(selectors.DefaultSelector, step)
+
+    def return_late(*arguments: object) -> object:
+        result = method(*arguments)
+        if result and threading.current_thread() not in earlier_threads:
+            threads.put(threading.current_thread())
+            has_stopped.wait()
+        return result
+
+    def register_late(selector: object, sock: object, events: int, data: object = None) -> object:
+        if data is not None:  # a listener
+            threads.put(threading.current_thread())
+            has_stopped.wait()
+        return method(selector, sock, events, data)
+
+    earlier_threads = threading.enumerate()
+    late_step = return_late if step == "select" else register_late
+    monkeypatch.setattr(selectors.DefaultSelector, step, late_step)
+    with Server() as server, raw_socket(str(server.listen("tcp://127.0.0.1:0"))):
+        server.start()
+        thread = threads.get()
+    has_stopped.set()
+    thread.join()
+    assert not caplog.records
