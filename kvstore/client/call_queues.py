@@ -115,13 +115,15 @@ class CallQueues:
 class _Waiter:
     """A call in a queue. It leaves at most `patience` seconds after the last progress."""
 
-    __slots__ = ("event", "next_event", "patience")
+    __slots__ = ("end_time", "event", "first_event", "next", "patience")
 
-    def __init__(self, event: WakeEvent, patience: float) -> None:
-        self.event = event
+    def __init__(self, event: WakeEvent, end_time: float, patience: float) -> None:
+        self.event = self.first_event = event
+        self.end_time = end_time
+        """The time at which the call gives up, unless there is progress."""
         self.patience = patience
-        self.next_event: WakeEvent | None = None
-        """The event of the next waiter, if that one has no timer until this one leaves."""
+        self.next: _Waiter | None = None
+        """The next waiter, if that one has no timer until its `first_event` is set."""
 
 
 class CallQueue:
@@ -151,19 +153,19 @@ class CallQueue:
             return
         queues = self._queues
         patience = deadline.time - queues.clock()
-        waiter = _Waiter(queues.new_event(), patience)
+        waiter = _Waiter(queues.new_event(), deadline.time, patience)
         with self._mutex:
             # A call needs no timer while the one ahead would give up first. Otherwise, a whole
             # crowd wakes up once per timeout, and keeps this process from reading its replies.
             ahead = next(reversed(self._waiters.values()), None)
             needs_timer = True
             if ahead and ahead.patience <= patience + _MAX_LATENESS and not deadline.is_fixed:
-                needs_timer, ahead.next_event = False, waiter.event
+                needs_timer, ahead.next = False, waiter
                 waiter.patience = max(patience, ahead.patience)
             self._waiters[deadline] = waiter
             self._admit_waiters()
         if not needs_timer:
-            yield Sleep(inf, waiter.event)
+            yield Sleep(inf, waiter.first_event)
             waiter.event = queues.new_event()
         has_turn = yield from queues.wait_for_turn(
             lambda: ref(deadline) in holders,
@@ -208,6 +210,10 @@ class CallQueue:
 
     def _remove_waiter(self, deadline: Deadline) -> None:
         waiter = self._waiters.get(deadline)
-        if waiter is not None and waiter.next_event is not None:
-            waiter.next_event.set()
+        # Wake the next waiter, and all whose time is up. One after the other, each of them would
+        # need an iteration of the event loop.
+        while waiter is not None and (behind := waiter.next) is not None:
+            behind.first_event.set()
+            end_time = max(behind.end_time, self._progress.time + behind.patience)
+            waiter.next, waiter = None, behind if end_time <= self._queues.clock() else None
         self._waiters.pop(deadline, None)  # last, so that Ctrl-C cannot lose a waiter

@@ -121,6 +121,17 @@ def test_waiting_crowd_does_not_wake_up_together() -> None:
     assert len(crowd.errors) == CROWD - MAX_CONCURRENT_CHANGES
 
 
+def test_waiting_crowd_gives_up_together() -> None:
+    """If each call woke only the next one, each would cost an iteration of a busy event loop."""
+    crowd = Crowd()
+    crowd.start_calls(put, CROWD)
+    crowd.driver.now += TIMEOUT
+    first = next(iter(crowd.sleeping))
+    del crowd.sleeping[first]
+    crowd.resume(first)
+    assert all(sleep.event and sleep.event.is_set() for _, sleep in crowd.sleeping.values())
+
+
 @given(st.lists(st.tuples(st.sampled_from([1, 2, 5]), st.booleans()), max_size=10))
 def test_each_waiting_call_keeps_its_own_timeout(calls: list[tuple[int, bool]]) -> None:
     """Each call has a timeout, and may be abandoned."""
