@@ -72,8 +72,19 @@ class CallQueues:
     of other leases begin.
     """
 
-    def __init__(self, new_event: Callable[[], WakeEvent], clock: Callable[[], float]) -> None:
-        """Create events with `new_event`. The driver's `Sleep` steps must accept them."""
+    def __init__(
+        self,
+        new_event: Callable[[], WakeEvent],
+        clock: Callable[[], float],
+        *,
+        shares_timers: bool = False,
+    ) -> None:
+        """Create events with `new_event`. The driver's `Sleep` steps must accept them.
+
+        With `shares_timers`, a waiting call relies on the timer of the one ahead. Threads cannot:
+        a signal handler may block that call, or Ctrl-C may end it without a wake-up.
+        """
+        self.shares_timers = shares_timers
         self.new_event = new_event
         self.clock = clock
         # Some reads succeed without a majority, so their replies say nothing about changes.
@@ -157,7 +168,7 @@ class CallQueue:
         with self._mutex:
             # A call needs no timer while the one ahead would give up first. Otherwise, a whole
             # crowd wakes up once per timeout, and keeps this process from reading its replies.
-            ahead = next(reversed(self._waiters.values()), None)
+            ahead = next(reversed(self._waiters.values()), None) if queues.shares_timers else None
             needs_timer = True
             if ahead and ahead.patience <= patience + _MAX_LATENESS and not deadline.is_fixed:
                 needs_timer, ahead.next = False, waiter

@@ -35,9 +35,11 @@ CROWD = 400
 class Crowd:
     """Flows that share a runner. One node replies to their calls in order, one per `step_cost`."""
 
-    def __init__(self, step_cost: float = 0.001) -> None:
+    def __init__(self, step_cost: float = 0.001, *, is_threaded: bool = False) -> None:
         self.driver = FakeDriver([])
         self.runner = self.driver.runner(1)
+        if not is_threaded:
+            self.runner.queues.shares_timers = True
         run_call(self.driver, self.runner, put())  # opens the session
         self.driver.sent.clear()
         self.driver.step_cost = step_cost
@@ -130,6 +132,18 @@ def test_waiting_crowd_gives_up_together() -> None:
     del crowd.sleeping[first]
     crowd.resume(first)
     assert all(sleep.event and sleep.event.is_set() for _, sleep in crowd.sleeping.values())
+
+
+def test_thread_times_out_behind_an_interrupted_call() -> None:
+    """A signal handler may make a call while its thread waits in the same queue."""
+    crowd = Crowd(is_threaded=True)
+    crowd.start_calls(put, MAX_CONCURRENT_CHANGES)
+    interrupted = crowd.runner.run(put(), TIMEOUT)
+    next(interrupted)
+    crowd.start_calls(put, 1)
+    crowd.driver.now += TIMEOUT
+    crowd.wake_sleepers()
+    assert len(crowd.errors) == 1
 
 
 @given(st.lists(st.tuples(st.sampled_from([1, 2, 5]), st.booleans()), max_size=10))
