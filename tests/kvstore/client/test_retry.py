@@ -315,6 +315,15 @@ def test_slow_reply_lengthens_attempts_for_a_while() -> None:
         assert step.seconds == seconds
 
 
+def test_slow_reply_is_forgotten_without_further_replies() -> None:
+    """An idle client, or one that only watches, must still notice a dead node quickly."""
+    nodes = NodeSelector([A, B])
+    nodes.record_latency(600.0, now=0.0)  # the process was suspended during the call
+    step = make_plan(nodes, repeatable=True, deadline=100.0).next(60.0)
+    assert isinstance(step, Attempt)
+    assert step.seconds == 1.5
+
+
 def test_unrepeatable_change_gets_whole_timeout() -> None:
     step = make_plan(NodeSelector([A, B]), repeatable=False, deadline=100.0).next(0.0)
     assert isinstance(step, Attempt)
