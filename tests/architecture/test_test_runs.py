@@ -224,3 +224,19 @@ def test_hangs():
     assert result.returncode == pytest.ExitCode.TESTS_FAILED, result.stdout
     assert "crashed while running 'test_it.py::test_hangs'" in result.stdout
     assert re.search(r'test_it.py", line \d+ in test_hangs', result.stdout)
+
+
+def test_ctrl_c_leaves_no_command_of_the_fork_server() -> None:
+    """The command inherits the pipe for the output, so the run ends only when the command has."""
+    program = """
+import os, signal
+from tests.fork_server import FORKED_PYTHON, start
+start([FORKED_PYTHON, "-c", "import time; time.sleep(90)"], start_new_session=True)
+signal.signal(signal.SIGINT, signal.SIG_IGN)
+os.killpg(0, signal.SIGINT)
+"""
+    words = [sys.executable, "-c", program]
+    result = subprocess.run(
+        words, cwd=PROJECT, capture_output=True, start_new_session=True, timeout=60, check=True
+    )
+    assert b"KeyboardInterrupt" not in result.stderr
