@@ -7,6 +7,7 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
@@ -34,6 +35,14 @@ class MonitoredCluster(NamedTuple):
         status, text = fetch(self.prometheus, f"/api/v1/{path}?{urlencode(parameters)}")
         assert status == 200, text
         return json.loads(text)["data"]
+
+    def has_scraped_all(self) -> bool:
+        """Return whether Prometheus has started, and has seen every node."""
+        try:
+            seen = self.query_api("query", query="kvd_uptime_seconds")["result"]
+        except (OSError, AssertionError):  # it does not listen yet, or responds with 503
+            return False
+        return len(seen) == len(self.metrics)
 
     def firing(self) -> set[str]:
         """Return the names of the firing alerts."""
@@ -74,9 +83,10 @@ def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredClu
     with ExitStack() as stack, (directory / "prometheus.log").open("wb") as log:
         stack.enter_context(cluster)
         stack.enter_context(started(*words, stdout=log, stderr=log))
-        yield MonitoredCluster(
-            cluster, dict(zip(cluster.nodes, ports, strict=True)), prometheus_port
-        )
+        metrics = dict(zip(cluster.nodes, ports, strict=True))
+        monitored = MonitoredCluster(cluster, metrics, prometheus_port)
+        assert within(3 * READY_WITHIN, monitored.has_scraped_all), Path(log.name).read_text()
+        yield monitored
 
 
 def expand_variables(query: str) -> str:
