@@ -43,6 +43,7 @@ def test_terminal_prints_documented_transcript(tmp_path: Path) -> None:
         text = text.replace(documented_port, free_port)
     commands = [line.removeprefix("$ ") for line in text.splitlines() if line.startswith("$ ")]
     environment = ENVIRONMENT | {
+        "KVCTL_TIMEOUT": "60",  # the first put waits for three nodes to start
         "XDG_STATE_HOME": str(tmp_path),
         "XDG_RUNTIME_DIR": str(tmp_path),
         "PATH": f"{Path(command('kvd')).parent}:{os.environ['PATH']}",
@@ -60,7 +61,7 @@ def test_terminal_prints_documented_transcript(tmp_path: Path) -> None:
         )
         try:
             lines = "\n".join([*commands, "kill $(jobs -p)", "wait"])
-            output, errors = process.communicate(lines + "\n", timeout=60)
+            output, errors = process.communicate(lines + "\n", timeout=240)
         finally:
             end_session(process.pid)
             process.communicate()

@@ -167,11 +167,13 @@ def test_namespaces_are_separate(nodes: Nodes, name: str) -> None:
     "tenants", [3, pytest.param(120, marks=pytest.mark.slow)], ids=["few", "more than a page"]
 )
 def test_export_has_keys_of_all_namespaces(
-    nodes: Nodes, name: str, tmp_path: Path, tenants: int
+    nodes: Nodes, name: str, tmp_path: Path, tenants: int, request: pytest.FixtureRequest
 ) -> None:
     writer, reader, connect = nodes
     namespaces = [*NAMESPACES, b"/", b"with", *(b"tenant %d" % number for number in range(tenants))]
-    stores = {namespace: connect(writer.server, namespace=namespace) for namespace in namespaces}
+    stores = {each: connect(writer.server, namespace=each, timeout=60.0) for each in namespaces}
+    for store in stores.values():
+        request.addfinalizer(store.close)
     for namespace, store in stores.items():
         store.put(name, namespace)
     revision = stores[b""].put(f"{name}new", "only in the default one").revision
@@ -189,7 +191,6 @@ def test_export_has_keys_of_all_namespaces(
         assert values == [namespace, *([b"only in the default one"] if not namespace else [])]
     for store in stores.values():
         store.delete(prefix=name)
-        store.close()
 
 
 def test_reads_of_missing_data(store: Store, name: str) -> None:

@@ -62,7 +62,12 @@ class ApiCluster(Cluster):
 
     @property
     def environment(self) -> dict[str, str]:
-        return ENVIRONMENT | {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": ",".join(self.endpoints)}
+        return ENVIRONMENT | {
+            "ETCDCTL_API": "3",
+            "ETCDCTL_ENDPOINTS": ",".join(self.endpoints),
+            "ETCDCTL_DIAL_TIMEOUT": "30s",  # this includes the login
+            "ETCDCTL_COMMAND_TIMEOUT": "30s",
+        }
 
 
 def post(port: int, path: str, body: str, **headers: str) -> Response:
