@@ -7,7 +7,6 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
@@ -80,12 +79,13 @@ def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredClu
         f"--storage.tsdb.path={directory / 'data'}",
         f"--web.listen-address=127.0.0.1:{prometheus_port}",
     )
-    with ExitStack() as stack, (directory / "prometheus.log").open("wb") as log:
+    log_file = directory / "prometheus.log"
+    with ExitStack() as stack, log_file.open("wb") as log:
         stack.enter_context(cluster)
         stack.enter_context(started(*words, stdout=log, stderr=log))
         metrics = dict(zip(cluster.nodes, ports, strict=True))
         monitored = MonitoredCluster(cluster, metrics, prometheus_port)
-        assert within(3 * READY_WITHIN, monitored.has_scraped_all), Path(log.name).read_text()
+        assert within(3 * READY_WITHIN, monitored.has_scraped_all), log_file.read_text()
         yield monitored
 
 

@@ -171,9 +171,10 @@ def test_export_has_keys_of_all_namespaces(
 ) -> None:
     writer, reader, connect = nodes
     namespaces = [*NAMESPACES, b"/", b"with", *(b"tenant %d" % number for number in range(tenants))]
-    stores = {each: connect(writer.server, namespace=each, timeout=60.0) for each in namespaces}
-    for store in stores.values():
-        request.addfinalizer(store.close)
+    stores = {}
+    for namespace in namespaces:
+        stores[namespace] = connect(writer.server, namespace=namespace, timeout=60.0)
+        request.addfinalizer(stores[namespace].close)
     for namespace, store in stores.items():
         store.put(name, namespace)
     revision = stores[b""].put(f"{name}new", "only in the default one").revision
