@@ -31,10 +31,7 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.transport.aio.link import ClientProtocol as ClientProtocol
     from rpcgen_py.runtime.transport.client import preload_client as preload_client
     from rpcgen_py.runtime.transport.client_options import ConnectOptions as ConnectOptions
-    from rpcgen_py.runtime.transport.connection import (
-        ForkAware as ForkAware,
-        SignalSafeEvent as SignalSafeEvent,
-    )
+    from rpcgen_py.runtime.transport.connection import SignalSafeEvent as SignalSafeEvent
 
     # Sockets, also for other protocols
     from rpcgen_py.runtime.transport.aio.server import ConnectionAcceptor as ConnectionAcceptor
