@@ -250,9 +250,10 @@ class ApiRequestContext:
             await asyncio.sleep(_RETRY_DELAY)
             if self._is_cancelled:
                 break
-            if self.service.engine.leader is not None:
+            engine, is_stopping = self.service.engine, self.service.watches.stopping.is_set()
+            if engine.leader is not None:
                 return True
-            if self.needs_leader or self.service.watches.stopping.is_set():
+            if self.needs_leader or (is_stopping and engine.is_leaderless):
                 break
         return False
 
