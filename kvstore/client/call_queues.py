@@ -78,12 +78,17 @@ class CallQueues:
         clock: Callable[[], float],
         *,
         shares_timers: bool = False,
+        is_nested: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create events with `new_event`. The driver's `Sleep` steps must accept them.
 
         With `shares_timers`, a waiting call relies on the timer of the one ahead. Threads cannot:
         a signal handler may block that call, or Ctrl-C may end it without a wake-up.
+
+        `is_nested` returns True if the caller has interrupted another call, as a signal handler
+        can. Such a caller skips all queues, because the call ahead may be the interrupted one.
         """
+        self.is_nested = is_nested
         self.shares_timers = shares_timers
         self.new_event = new_event
         self.clock = clock
@@ -163,6 +168,8 @@ class CallQueue:
             holders.add(ref(deadline, holders.discard))
             return
         queues = self._queues
+        if queues.is_nested():
+            return
         patience = deadline.time - queues.clock()
         waiter = _Waiter(queues.new_event(), deadline.time, patience)
         with self._mutex:
@@ -212,12 +219,18 @@ class CallQueue:
         self._slots = self._next_slots = 1
 
     def _admit_waiters(self) -> None:
-        holders, waiters = self._holders, self._waiters
-        while waiters and len(holders) < self._slots:
-            deadline, waiter = next(iter(waiters.items()))
+        holders = self._holders
+        while len(holders) < self._slots and (first := self._first_waiter()) is not None:
+            deadline, waiter = first
             holders.add(ref(deadline, holders.discard))
             waiter.event.set()
             self._remove_waiter(deadline)
+
+    def _first_waiter(self) -> tuple[Deadline, _Waiter] | None:
+        # Between `iter` and `next`, a signal handler's call could change the queue.
+        for item in self._waiters.items():
+            return item
+        return None
 
     def _remove_waiter(self, deadline: Deadline) -> None:
         waiter = self._waiters.get(deadline)

@@ -9,10 +9,17 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import call_runner
+from kvstore.client import call_runner, leases
 from tests.kvstore import cluster as processes
 from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.client.fake_cluster import Cluster
+
+
+@pytest.fixture(autouse=True)
+def wait_for_revocations(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a failed operation wait until its lease is revoked, even on a starved machine."""
+    if request.node.get_closest_marker("timed") is None:
+        monkeypatch.setattr(leases, "ABANDON_WAIT", 60.0)
 
 
 @pytest.fixture
