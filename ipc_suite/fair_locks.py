@@ -32,10 +32,11 @@ from ipc_suite.mutex import (
     POLL_INTERVAL,
     RobustLock,
     acquire_timeout,
+    held_locks,
     this_process,
-    this_thread,
 )
 from ipc_suite.named_object import NamedObject, PickledByName, display_name
+from rpcgen_py.forks import notice_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -191,7 +192,7 @@ class FairSemaphore(PickledByName):
 
     def release(self) -> None:
         """Return the permit that this thread acquired last. Raises `RuntimeError` without one."""
-        if not this_thread.held_locks.get(self._file):
+        if not held_locks().get(self._file):
             raise RuntimeError(
                 f"{display_name(self._shared.path)}: this thread has acquired no permit"
             )
@@ -201,13 +202,13 @@ class FairSemaphore(PickledByName):
         return self._acquire(None)
 
     def __exit__(self, *error: object) -> None:
-        if permits := this_thread.held_locks.get(self._file):  # otherwise the semaphore is closed
+        if permits := held_locks().get(self._file):  # otherwise the semaphore is closed
             permits.pop().__exit__(*error)
 
     def _acquire(self, timeout: float | None) -> Permit:
         context = self.permit(timeout)
         permit = context.__enter__()
-        this_thread.held_locks.setdefault(self._file, []).append(context)
+        held_locks().setdefault(self._file, []).append(context)
         return permit
 
     @lock_context
@@ -232,7 +233,7 @@ class FairSemaphore(PickledByName):
 
     def close(self) -> None:
         """Release the permits of this thread, and stop using the semaphore. Idempotent."""
-        this_thread.held_locks.pop(self._file, None)
+        held_locks().pop(self._file, None)
         self._queue.close()
         for lock in self._permit_locks:
             lock.detach()
@@ -276,6 +277,7 @@ class WaitQueue:
         deadline = None if timeout is None else time.monotonic() + timeout
         # `_enter` fills this list. A return value would be lost if a signal handler raised.
         own_slots: list[int] = []
+        notice_fork()
         process = this_process[0]  # replaced on fork, so it tells a child from its parent
         try:
             while not self._guard.run(
@@ -285,12 +287,15 @@ class WaitQueue:
             yield
         finally:
             # A forked child must not remove its parent from the queue.
-            if own_slots and process is this_process[0]:
+            if own_slots:
                 try:
-                    self._leave(own_slots[0])
+                    notice_fork()
+                    if process is this_process[0]:
+                        self._leave(own_slots[0])
                 finally:
                     # No signal handler can run between here and the release of the slot.
-                    if own_slots[0] in self._owner_locks:  # otherwise the queue is closed
+                    # A closed queue has no locks.
+                    if process is this_process[0] and own_slots[0] in self._owner_locks:
                         self._tickets[own_slots[0]] = 0
                         self._owner_locks[own_slots[0]].is_held = False
                         self._owner_locks[own_slots[0]].unlock()

@@ -32,7 +32,7 @@ from weakref import ref
 from ipc_suite.errors import ClosedError, IpcError, ObjectExistsError, ObjectNotFoundError
 from ipc_suite.kernel_objects import REMOVED, remove
 from ipc_suite.ofd_locks import (
-    ForkSafe,
+    DescriptorOwner,
     acquire_open_lock,
     fork_lock,
     in_use,
@@ -40,7 +40,9 @@ from ipc_suite.ofd_locks import (
     map_file,
     open_file,
     release_open_lock,
+    reopen,
     try_lock_exclusive,
+    unlock_all,
 )
 
 if TYPE_CHECKING:
@@ -73,7 +75,7 @@ def display_name(path: Path) -> str:
     return " ".join(kind_and_name(path))
 
 
-class NamedObject(ForkSafe):
+class NamedObject(DescriptorOwner):
     """A process's handle to a named object. Use `opening` to get one.
 
     `memory` is shared by all its users. `map` is the whole file: a header and this memory. If
@@ -92,7 +94,14 @@ class NamedObject(ForkSafe):
     def __init__(self, path: Path) -> None:
         super().__init__(descriptor=-1)  # `opening` sets it
         self.path = path
-        self._has_own_locks = True  # False if a forked child or its parent shares them
+        self.is_for_children = True
+        """If False, forked children do not count as users once this process has closed it."""
+        self._opener_pid = os.getpid()
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child of the process that opened the object."""
+        return self._opener_pid != os.getpid()
 
     @classmethod
     @contextmanager
@@ -117,7 +126,7 @@ class NamedObject(ForkSafe):
         room.
         """
         path = object_path(kind, name, owner)
-        with fork_lock:
+        with fork_lock():
             if size is not None:
                 _remove_if_shared_with_others(path, mode)
             shared = cls(path)
@@ -195,31 +204,30 @@ class NamedObject(ForkSafe):
 
     def close(self) -> None:
         """Close the object, and remove it if nobody else uses it. Safe to call more than once."""
-        with fork_lock:
+        with fork_lock():
             _kept_open.pop(self, None)
             if self.descriptor < 0:
                 return
-            descriptor = self.detach()
+            descriptor, probe = self.detach(), -1
             try:
-                # There may be no memory yet, or a view may still use it.
-                with suppress(AttributeError, BufferError):
-                    self.memory.release()
-                    self.map.close()
-                if self._has_own_locks:
-                    _remove_if_unused(self.path, descriptor)
-            finally:  # otherwise Ctrl-C would leave the object locked
-                os.close(descriptor)
-
-    def after_fork(self, *, in_child: bool) -> None:
-        """Give the child its own locks, or share the parent's if the file was not reopened.
-
-        Processes that share locks cannot see whether the other one still uses the object, so
-        neither removes it.
-        """
-        if self._for_child >= 0:  # the file was reopened for the child
-            super().after_fork(in_child=in_child)
-        else:
-            self._has_own_locks = False
+                try:
+                    # There may be no memory yet, or a view may still use it.
+                    with suppress(AttributeError, BufferError):
+                        self.memory.release()
+                        self.map.close()
+                    if not (self.is_for_children or self.is_inherited):
+                        unlock_all(descriptor)
+                    # Forked processes share the lock of `descriptor`, so only another open file
+                    # shows whether one of them is left. Without one, leave the object in place.
+                    with suppress(OSError):
+                        probe = reopen(descriptor)
+                finally:  # otherwise Ctrl-C would leave the object locked
+                    os.close(descriptor)
+                if probe >= 0:
+                    _remove_if_unused(self.path, probe)
+            finally:
+                if probe >= 0:
+                    os.close(probe)
 
     def __del__(self) -> None:
         self.close()
@@ -240,7 +248,7 @@ class ReadOnlyNamedObject:
 
     def __init__(self, kind: str, name: str, owner: int | None = None) -> None:
         path = object_path(kind, name, owner)
-        with fork_lock:
+        with fork_lock():
             try:
                 self._descriptor = _open_locked(path, mode=0, create=False)
                 self.content = _read(path, self._descriptor)
@@ -385,7 +393,7 @@ def remove_unused(path: Path, *, min_age: float = 0.0, by_force: bool = False) -
     An object created less than `min_age` seconds ago is kept. Use `by_force`, which ignores locks,
     only if all its users are dead.
     """
-    with fork_lock:
+    with fork_lock():
         try:
             descriptor = _open(path, mode=0, create=False)
         except (IpcError, OSError):  # removed meanwhile, or another user's

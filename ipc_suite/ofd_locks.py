@@ -7,10 +7,9 @@ locks").
 Processes lock byte 0 of a named object's file while they open or close the object, and byte 1 while
 they use it.
 
-**Forks.** A forked child shares its parent's open files and their locks. If the parent then closed
-its object, it would see no other user, and remove the object while the child still uses it. So
-before it forks, the parent reopens and locks each file on behalf of the child (`ForkSafe`). That
-can fail if the process has dropped its privileges or is out of file descriptors.
+**Forks.** A forked child shares its parent's open files and their locks, and a parent does not
+learn of a fork in C. So closing a file may not release its locks; `unlock_all` does. A child that
+needs locks of its own reopens the file (`DescriptorOwner.after_fork`).
 """
 
 from __future__ import annotations
@@ -25,6 +24,8 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 from weakref import WeakSet
+
+from rpcgen_py.forks import notice_fork, on_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -98,6 +99,12 @@ def unlock_byte(descriptor: int, byte: int) -> None:
     fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, request)
 
 
+def unlock_all(descriptor: int) -> None:
+    """Release all locks of an open file, even if a forked child has a copy of it."""
+    request = _FLOCK.pack(fcntl.F_UNLCK, os.SEEK_SET, 0, 0, 0)  # a length of 0 has no end
+    fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, request)
+
+
 def open_file(path: Path, mode: int, *, create: bool = True) -> int:
     """Open a file, or create it with exactly this mode. Return its descriptor."""
     flags = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -145,11 +152,16 @@ def map_file(descriptor: int) -> mmap.mmap:
         os.close(new_descriptor)
 
 
-fork_lock: Final = threading.RLock()
-"""Held while a process forks, and while an object opens or closes."""
+_fork_lock = threading.RLock()
 
 
-class ForkSafe:
+def fork_lock() -> threading.RLock:
+    """Return the lock to hold while an object opens or closes. `os.fork` waits for it."""
+    notice_fork()
+    return _fork_lock
+
+
+class DescriptorOwner:
     """Base class of objects that own a file descriptor. `descriptor` is -1 if there is none.
 
     They are closed at exit, unless the process calls `os._exit`.
@@ -159,8 +171,7 @@ class ForkSafe:
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
-        self._for_child = -1  # during a fork, the descriptor for the child
-        with fork_lock:
+        with fork_lock():
             _objects.add(self)
 
     def close(self) -> None:
@@ -169,32 +180,16 @@ class ForkSafe:
 
     def detach(self) -> int:
         """Give up ownership of the descriptor and return it. The caller must close it."""
-        with fork_lock:
+        with fork_lock():
             _objects.discard(self)
         descriptor, self.descriptor = self.descriptor, -1
         return descriptor
 
-    def before_fork(self) -> None:
-        """Reopen and lock the file for the child."""
-        self._for_child = reopen(self.descriptor)
-        lock_shared(self._for_child)
-
-    def after_fork(self, *, in_child: bool) -> None:
-        """Keep one of the two open files, and close the other.
-
-        If there is only one, the parent keeps it.
-        """
-        child_descriptor, self._for_child = self._for_child, -1
-        if child_descriptor >= 0:
-            if in_child:
-                os.dup2(child_descriptor, self.descriptor, inheritable=False)
-            os.close(child_descriptor)
-        elif in_child:
-            self.close()
+    def after_fork(self) -> None:
+        """Reset the object in a forked child. By default, it shares its parent's locks."""
 
 
-_objects: Final = WeakSet[ForkSafe]()
-_objects_at_fork: list[ForkSafe] = []
+_objects: Final = WeakSet[DescriptorOwner]()
 
 
 @atexit.register
@@ -203,25 +198,15 @@ def _close_all() -> None:
         shared.close()
 
 
-def _before_fork() -> None:
-    fork_lock.acquire()
-    _objects_at_fork[:] = _objects
-    for shared in _objects_at_fork:
-        with suppress(OSError):  # then `after_fork` closes the object in the child
-            shared.before_fork()
+def _reset_objects() -> None:
+    global _fork_lock  # noqa: PLW0603 (process-wide state)
+    _fork_lock = threading.RLock()
+    for shared in list(_objects):
+        shared.after_fork()
 
 
-def _after_fork(*, in_child: bool) -> None:
-    try:
-        for shared in _objects_at_fork:
-            shared.after_fork(in_child=in_child)
-    finally:
-        _objects_at_fork.clear()
-        fork_lock.release()
-
-
+on_fork(_reset_objects)
+# Otherwise a child could inherit a lock that another thread holds only briefly.
 os.register_at_fork(
-    before=_before_fork,
-    after_in_parent=lambda: _after_fork(in_child=False),
-    after_in_child=lambda: _after_fork(in_child=True),
+    before=lambda: fork_lock().acquire(), after_in_parent=lambda: fork_lock().release()
 )

@@ -41,14 +41,17 @@ from ipc_suite.errors import (
 )
 from ipc_suite.lock_context import lock_context
 from ipc_suite.ofd_locks import (
-    ForkSafe,
+    DescriptorOwner,
     fork_lock,
     lock_byte,
     open_existing,
     open_file,
+    reopen,
+    unlock_all,
     unlock_byte,
 )
 from ipc_suite.text import as_bytes
+from rpcgen_py.forks import notice_fork, on_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -86,7 +89,7 @@ _READ_ONLY: Final = {errno.EACCES, errno.EPERM, errno.EROFS}
 """Errors from opening a file for writing after which a read-only open may still succeed."""
 
 
-class KeyedRecordFile(ForkSafe):
+class KeyedRecordFile(DescriptorOwner):
     """Base class of a file that is used like a dictionary, with locks for its keys.
 
     `write_error` is the error from opening the file for writing, or None if this process may write.
@@ -96,7 +99,7 @@ class KeyedRecordFile(ForkSafe):
 
     def __init__(self, path: str | Path, mode: int) -> None:
         self.path = Path(path).resolve()  # another process may have a different working directory
-        self._locks = ByteRangeLocks(self)
+        self._process_locks = ByteRangeLocks(self)
         try:
             descriptor = open_file(self.path, mode)
         except OSError as error:
@@ -105,6 +108,12 @@ class KeyedRecordFile(ForkSafe):
             descriptor = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
             self.write_error = error
         super().__init__(descriptor)
+
+    @property
+    def _locks(self) -> ByteRangeLocks:
+        """The locks of this process. A forked child has new ones."""
+        notice_fork()
+        return self._process_locks
 
     @abstractmethod
     def get(self, key: str | bytes, default: bytes | None = None) -> bytes | None:
@@ -170,16 +179,25 @@ class KeyedRecordFile(ForkSafe):
 
     def close(self) -> None:
         """Close the file. Safe to call more than once."""
-        with fork_lock:
+        with fork_lock():
             descriptor = self.detach()
             if descriptor >= 0:
-                os.close(descriptor)
+                try:
+                    unlock_all(descriptor)
+                finally:
+                    os.close(descriptor)
 
-    def after_fork(self, *, in_child: bool) -> None:
-        """Reset the lock state in the child, which holds no locks."""
-        super().after_fork(in_child=in_child)
-        if in_child:
-            self._locks = ByteRangeLocks(self)
+    def after_fork(self) -> None:
+        """Reopen the file, so that the child has its own locks. If that fails, close it."""
+        self._process_locks = ByteRangeLocks(self)
+        try:
+            descriptor = reopen(self.descriptor)
+        except OSError:  # it has dropped its privileges, or is out of file descriptors
+            os.close(self.detach())  # first, or else `close` would release the parent's locks
+            self.close()
+        else:
+            os.dup2(descriptor, self.descriptor, inheritable=False)
+            os.close(descriptor)
 
 
 class RecordFile(KeyedRecordFile):
@@ -458,17 +476,18 @@ class _ThreadLocalState(threading.local):
     """The bytes that this thread has locked, with their files."""
 
     def __init__(self) -> None:
-        self.held_locks: list[tuple[ForkSafe, int]] = []
+        self.held_locks: list[tuple[DescriptorOwner, int]] = []
 
 
-_this_thread: Final = _ThreadLocalState()
+_this_thread = _ThreadLocalState()
 
 
 def _forget_locks() -> None:
-    _this_thread.held_locks.clear()
+    global _this_thread  # noqa: PLW0603 (the thread that forked may not be this one)
+    _this_thread = _ThreadLocalState()
 
 
-os.register_at_fork(after_in_child=_forget_locks)
+on_fork(_forget_locks)
 
 
 class ByteRangeLocks:

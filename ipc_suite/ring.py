@@ -55,6 +55,7 @@ from ipc_suite.errors import ClosedError, DataTooLargeError, IpcTimeout, ObjectE
 from ipc_suite.named_object import HEADER_SIZE, NamedObject, NotPicklable
 from ipc_suite.ofd_locks import is_locked, lock_byte
 from ipc_suite.text import as_bytes
+from rpcgen_py.forks import notice_fork, on_fork
 
 DEFAULT_SIZE: Final = 1 << 20
 MIN_SIZE: Final = 64
@@ -97,6 +98,7 @@ class _RingEnd(NotPicklable, ABC):
         self._end = _BEGINNING + (size & -4)  # a multiple of 4
         memory_size = self._end - HEADER_SIZE
         with NamedObject.opening("ring", name, memory_size, mode=mode, owner=owner) as self._shared:
+            self._shared.is_for_children = False
             if self._is_exclusive and not lock_byte(
                 self._shared.descriptor, self._own_state_offset
             ):
@@ -116,10 +118,15 @@ class _RingEnd(NotPicklable, ABC):
 
     def close(self) -> None:
         """Close this end, and notify the other one. Safe to call more than once."""
-        if not self._words.closed:
+        if self._is_open:
             self._own_state.store(_CLOSED)
             self._wake_other()
-            self.abandon()
+        self.abandon()
+
+    @property
+    def _is_open(self) -> bool:
+        # `notice_fork` is not enough: the garbage collector removes an end from `_open_ends` first.
+        return not (self._words.closed or self._shared.is_inherited)
 
     def abandon(self) -> None:
         """Close this end without notifying the other one."""
@@ -187,6 +194,7 @@ class _RingEnd(NotPicklable, ABC):
             futex.wake(futex.Word.from_buffer(self._map, self._other_state_offset))
 
     def _check_open(self) -> None:
+        notice_fork()
         if self._words.closed:
             raise ClosedError("this end of the ring is closed")
 
@@ -214,6 +222,7 @@ class RingSender(_RingEnd):
 
         Raises `IpcTimeout`, `DataTooLargeError`, and `ClosedError` if the receiver is gone.
         """
+        notice_fork()
         if isinstance(message, str):
             message = as_bytes(message)
         position = self._position
@@ -240,7 +249,7 @@ class RingSender(_RingEnd):
         Raises `ClosedError` if you have sent messages, but no receiver has ever opened the ring.
         """
         is_lost = (
-            not self._words.closed
+            self._is_open
             and self._other_state.load() == _ABSENT
             and self._tail.load() != _BEGINNING
         )
@@ -291,6 +300,7 @@ class RingReceiver(_RingEnd):
         Raises `IpcTimeout`, and `ClosedError` if the sender is gone and all its messages have been
         received.
         """
+        notice_fork()
         if self._position == self._known_end:
             self._wait_for_message(timeout)
         position = self._position
@@ -335,7 +345,7 @@ def _abandon_all() -> None:
         ring_end.abandon()
 
 
-os.register_at_fork(after_in_child=_abandon_all)
+on_fork(_abandon_all)
 
 _SENDER_LOCKS: Final = 1 << 32
 """The first of the bytes that senders lock, far beyond the end of the file."""

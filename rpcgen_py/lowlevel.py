@@ -34,6 +34,12 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.transport.client_options import ConnectOptions as ConnectOptions
     from rpcgen_py.runtime.transport.connection import SignalSafeEvent as SignalSafeEvent
 
+    # Background threads in web servers
+    from rpcgen_py.runtime.uwsgi import (
+        is_uwsgi_master as is_uwsgi_master,
+        require_threads as require_threads,
+    )
+
     # Sockets, also for other protocols
     from rpcgen_py.runtime.transport.aio.server import ConnectionAcceptor as ConnectionAcceptor
     from rpcgen_py.runtime.transport.aio.sockets import (

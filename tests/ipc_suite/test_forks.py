@@ -23,8 +23,7 @@ NAME = f"{os.getpid()}-forks"
 def fork_out_of_descriptors(work: Callable[[], object]) -> None:
     """Run `work` in a child that is forked while the parent is out of file descriptors.
 
-    Before a fork, the parent reopens and locks its objects' files on behalf of the child.
-    Here that fails, so the child has no locks of its own.
+    The child then cannot reopen any file.
     """
     soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, hard_limit))
@@ -43,7 +42,7 @@ def test_child_without_own_locks_removes_no_object() -> None:
         threads.submit(lambda: Mutex(f"{NAME}-2").close()).result(timeout=30)
     assert not remove_unused(object_path("mutex", NAME))
     mutex.close()
-    assert remove_unused(object_path("mutex", NAME))
+    assert not object_path("mutex", NAME).exists()
 
 
 def test_child_without_own_locks_cannot_write_records(tmp_path: Path) -> None:
@@ -71,9 +70,9 @@ def test_temporary_lock_is_not_inherited(
     could_fork = []
 
     def try_to_fork() -> None:
-        could_fork.append(fork_lock.acquire(blocking=False))
+        could_fork.append(fork_lock().acquire(blocking=False))
         if could_fork[-1]:
-            fork_lock.release()
+            fork_lock().release()
 
     def try_to_fork_and_lock(descriptor: int) -> bool:
         threads.submit(try_to_fork).result()

@@ -1,4 +1,4 @@
-"""Stores in processes that fork, as Gunicorn and multiprocessing do."""
+"""Stores in processes that fork, as Gunicorn, uWSGI and multiprocessing do."""
 
 from __future__ import annotations
 
@@ -195,6 +195,41 @@ with kvstore.connect(SERVER, timeout=20.0) as store, store.watch("watched") as e
     check_events("parent")
     join(children)
 """,
+    "child closes a store and a watch that a thread of the parent uses": """
+def in_use():
+    try:
+        events.poll(0)
+    except RuntimeError:
+        return True
+
+def wait():
+    while not received:
+        try:
+            received.extend(events.poll())
+        except RuntimeError:  # `in_use` has it
+            pass
+
+with kvstore.connect(SERVER, timeout=20.0) as store, store.watch("closed") as events:
+    received = []
+    thread = threading.Thread(target=wait)
+    thread.start()
+    while not in_use():
+        time.sleep(0.01)
+    for resource in (events, store):
+        join(fork_children(1, lambda name: resource.close()))
+    store.put("closed", "no")
+    thread.join()
+    assert received[0].item.value == b"no"
+""",
+    "child follows the members in its own thread": """
+def child(name):
+    inherited = set(threading.enumerate())
+    store.get("k")
+    assert "kvstore members" in [thread.name for thread in set(threading.enumerate()) - inherited]
+
+with kvstore.connect(SERVER, timeout=20.0) as store:
+    join(fork_children(1, child))
+""",
     "children read hot keys": """
 def read(name):
     store.put(name, name)
@@ -215,7 +250,26 @@ with kvstore.connect(SERVER, local_cache=True, timeout=20.0) as store:
 }
 
 
-@pytest.mark.parametrize("program", PROGRAMS.values(), ids=PROGRAMS)
+FORK_IN_C = f"""
+sys.path.append({str(Path(__file__).parents[3])!r})
+from kvstore.client import members
+from tests.forking import fork_in_c
+os.fork, members.FIRST_PAUSE = fork_in_c, 600.0  # no thread must wake up during the fork
+"""
+
+WITH_BUSY_THREADS = "fork during calls of other threads"
+"""A program that cannot fork in C: Python itself would hang in the child."""
+
+
+@pytest.mark.parametrize(
+    "program",
+    [pytest.param(program, id=name) for name, program in PROGRAMS.items()]
+    + [
+        pytest.param(FORK_IN_C + program, id=f"{name}, in C", marks=pytest.mark.slow)
+        for name, program in PROGRAMS.items()
+        if name != WITH_BUSY_THREADS
+    ],
+)
 def test_forking_program(kvd: Kvd, program: str) -> None:
     """Run the program in its own process, because pytest has threads and should not fork."""
     has_threads = any(word in program for word in ("threading.", "asyncio.", ".lock(", ".lease("))

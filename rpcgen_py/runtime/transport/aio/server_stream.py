@@ -74,6 +74,7 @@ class Connections:
         self, runner: HandlerRunner, on_limit: Callable[[LimitName], object], *, evict_active: bool
     ) -> None:
         self.runner = runner
+        self.pid = os.getpid()
         self.on_limit = on_limit
         self._evict_active = evict_active
         self.on_accept: Callable[[int], bool] | None = None
@@ -395,7 +396,8 @@ class ServerStream(Receiver):
             self._drop_timer.cancel()
         self._count_unsent(-self.unsent)
         if self._connections.remove(self):  # otherwise another server may use the socket
-            shut_down(self._transport.get_extra_info("socket").fileno())
+            if self._connections.pid == os.getpid():  # otherwise the parent still uses it
+                shut_down(self._transport.get_extra_info("socket").fileno())
             if isinstance(exc, OSError):
                 log.info("%s has disconnected: %s", self._connection.peer, exc.strerror or exc)
             self._connection.drop = _ignore_drop

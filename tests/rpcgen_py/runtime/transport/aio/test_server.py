@@ -29,7 +29,6 @@ from rpcgen_py.runtime.errors import (
 from rpcgen_py.runtime.generated import Context
 from rpcgen_py.runtime.hooks import CallDetails, Hook
 from rpcgen_py.runtime.program import NO_REPLY, Procedure
-from rpcgen_py.runtime.transport import listeners
 from rpcgen_py.runtime.transport.aio.handlers import DeferredReply
 from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from rpcgen_py.runtime.transport.client import connect, connect_async
@@ -428,12 +427,8 @@ def servers(loop: Background) -> Iterator[ServerPair]:
     loop.run(pair.stop())
 
 
-@pytest.mark.parametrize("has_forked", [False, True])
-def test_accepted_connections_can_be_diverted(
-    loop: Background, servers: ServerPair, has_forked: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # After a fork, servers shut down their connections. That must not affect a diverted one.
-    monkeypatch.setattr(listeners, "_has_forked", has_forked)
+def test_accepted_connections_can_be_diverted(loop: Background, servers: ServerPair) -> None:
+    # Servers shut down their connections. That must not affect a diverted one.
     loop.run(servers.divert(servers.pass_on))
     with raw_socket(servers.address) as peer:
         peer.sendall(request(ECHO, b"x", xid=5))
