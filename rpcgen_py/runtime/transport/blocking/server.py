@@ -36,6 +36,7 @@ from rpcgen_py.runtime.transport.sockets import (
     reject_eventlet,
     set_up_stream,
 )
+from rpcgen_py.runtime.uwsgi import require_threads
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.address import Address
@@ -210,6 +211,7 @@ class Server:
 
     def start(self) -> None:
         """Start serving in background threads, and return."""
+        require_threads("an RPC server")
         with self._state_lock:
             if self._pid or self._stopped.is_set:
                 raise RuntimeError("this server was started already")

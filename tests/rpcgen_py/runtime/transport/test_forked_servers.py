@@ -179,6 +179,11 @@ def test_server_stops_while_forked_job_runs(transport: str, tmp_path: Path) -> N
     run(SERVER + JOB, listen_address(transport, tmp_path))
 
 
+def test_server_ends_connections_after_fork_in_c(tmp_path: Path) -> None:
+    fork_in_c = "import ctypes; os.fork = ctypes.PyDLL(None).fork\n"
+    run(fork_in_c + SERVER + JOB, listen_address("unix", tmp_path))
+
+
 THREADED = """
 from rpcgen_py import Server, connect
 from contextlib import ExitStack

@@ -1,0 +1,14 @@
+"""The rule that only `rpcgen_py.forks` resets a forked child."""
+
+import pytest
+
+from tests.source_tree import DIRECTORIES, PROJECT
+
+pytestmark = pytest.mark.core
+
+
+def test_only_forks_has_a_hook_for_the_child() -> None:
+    """A fork in C runs no such hook. Use `on_fork` or `ForkAware`, and call `notice_fork`."""
+    paths = [path for name in DIRECTORIES for path in (PROJECT / name).rglob("*.py")]
+    users = [path for path in paths if b"after_in_child" in path.read_bytes()]
+    assert users == [PROJECT / "rpcgen_py" / "forks.py"]
