@@ -28,7 +28,9 @@ MAX_MISSING_ENTRIES: Final = 1000
 It will catch up quickly, so it will barely delay commits as a voter.
 """
 
-_RETRY_AFTER_MS: Final = 100
+_RETRY_AFTER_MS: Final = 500
+"""The service itself retries until shortly before the deadline. The client must not use the rest of
+the time for an attempt whose reply may come too late."""
 
 
 class Membership:
