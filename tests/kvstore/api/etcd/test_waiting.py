@@ -165,6 +165,23 @@ async def test_wait_for_leader_is_limited(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(node.proposals) == 1
 
 
+@pytest.mark.slow
+@pytest.mark.timed
+async def test_stopping_node_finishes_put_with_next_leader(tmp_path: Path) -> None:
+    with ApiCluster(tmp_path) as cluster:
+        follower = cluster.followers()[0]
+        async with connect_http2(http_port(cluster, follower)) as client:
+            assert await trailers(client, start_call(client, "KV/Put", PUT)) == {"grpc-status": "0"}
+            cluster.nodes[cluster.leader()].kill()
+            cluster.nodes[follower].status()  # now it knows that the connection is lost
+            call = start_call(client, "KV/Put", PUT)
+            await client.response(client.request("/livez", method="GET"))  # the put has arrived
+            stopped = asyncio.create_task(asyncio.to_thread(cluster.nodes[follower].stop))
+            result = await trailers(client, call)
+        await stopped
+    assert result == {"grpc-status": "0"}
+
+
 def start_lock(node: FakeNode) -> asyncio.Task[pb.LockResponse]:
     """Start a call that locks with the key `name/1`."""
     request = pb.LockRequest(name=b"name", lease=1)
