@@ -27,6 +27,9 @@ def export_lazily(
 
     `hint(name)` ends the error for an unknown name. Each import runs inside `guard(name)`.
     A top-level package also gets `__version__`.
+
+    `__all__` and `dir` leave out the names that need a missing package, because `help`, `import *`
+    and `inspect.getmembers` fail at the first of them. So both have to import all names.
     """
     frame = sys._getframe(1)  # noqa: SLF001 (documented, despite its name)
     namespace = frame.f_globals
@@ -44,7 +47,16 @@ def export_lazily(
             return sys.modules[f"{exporter}.{name}"]
         return getattr(__import__(modules[name], fromlist=[name]), name)
 
+    def is_available(name: str) -> bool:
+        try:
+            get_attribute(name)
+        except ImportError:
+            return False
+        return True
+
     def get_attribute(name: str) -> object:
+        if name == "__all__":
+            return sorted(filter(is_available, modules))
         if name not in names:
             raise AttributeError(f"module {exporter!r} has no attribute {name!r}{hint(name)}")
         if guard is None:
@@ -52,9 +64,8 @@ def export_lazily(
         with guard(name):
             return namespace.setdefault(name, load(name))
 
-    namespace["__all__"] = sorted(modules)
     namespace["__getattr__"] = get_attribute
-    namespace["__dir__"] = lambda: sorted({*namespace, *names})
+    namespace["__dir__"] = lambda: sorted({*filter(is_available, names), *namespace, "__all__"})
 
 
 def _find_imports(code: CodeType, package: str) -> dict[str, str]:
