@@ -1,12 +1,14 @@
-"""Fixtures for tests that need a store. Add this line to the `conftest.py` of your tests:
+"""Fixtures for tests that need a store. Add these lines to your `pytest.ini`:
 
-pytest_plugins = ["kvstore.pytest_plugin"]
+[pytest]
+addopts = -p kvstore.pytest_plugin
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING
+import gc
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Final
 
 import pytest
 
@@ -20,12 +22,36 @@ from kvstore.testing import start_node
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+_ADDRESS: Final = pytest.StashKey[str]()
+
+
+def pytest_plugin_registered(plugin: object) -> None:
+    """Start the node before pytest imports a program that may keep a store in a global.
+
+    pytest calls this hook as soon as it has loaded this module. `pytest_configure` would come only
+    after it has imported `conftest.py`.
+    """
+    if not isinstance(plugin, pytest.Config):
+        return
+    store_types = (kvstore.Store, kvstore.AsyncStore)
+    # `isinstance` would make lazy proxies, such as Django's settings, load their objects.
+    if any(issubclass(type(value), store_types) for value in gc.get_objects()):
+        raise pytest.UsageError(
+            f"{__name__}: a store was created before this plugin was loaded, so tests could change "
+            f'your own cluster; add "addopts = -p {__name__}" to pytest.ini'
+        )
+    stack = ExitStack()
+    plugin.add_cleanup(stack.close)
+    try:
+        plugin.stash[_ADDRESS] = stack.enter_context(start_node())
+    except RuntimeError as error:
+        raise pytest.UsageError(str(error)) from None
+
 
 @pytest.fixture(scope="session")
-def kvstore_address() -> Iterator[str]:
-    """Yield the address of a node that runs for the whole test session."""
-    with start_node() as address:
-        yield address
+def kvstore_address(pytestconfig: pytest.Config) -> str:
+    """Return the address of a node that runs for the whole test session."""
+    return pytestconfig.stash[_ADDRESS]
 
 
 @pytest.fixture

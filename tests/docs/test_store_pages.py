@@ -231,8 +231,9 @@ def test_nightly_job_is_retried_only_after_failure(user: dict[str, str]) -> None
 
 
 def test_store_testing_examples(tmp_path: Path) -> None:
-    conftest, *tests, program = blocks(page("store-testing"), "python")
-    (tmp_path / "conftest.py").write_text(conftest)
+    *tests, program = blocks(page("store-testing"), "python")
+    (settings,) = blocks(page("store-testing"), "ini")
+    (tmp_path / "pytest.ini").write_text(settings)
     for number, test in enumerate(tests):
         (tmp_path / f"test_{number}.py").write_text(test)
     options = ("-q", "-p", "no:cacheprovider", "--disable-plugin-autoload", "-W", "error")
