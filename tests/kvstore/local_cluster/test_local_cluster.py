@@ -19,11 +19,12 @@ from urllib.request import urlopen
 import pytest
 
 from kvstore.cli.exit_codes import ExitCode, SignalInterrupt
+from kvstore.engine.cluster.peers.cluster_key import make_key
 from kvstore.local_cluster import cluster as local_cluster
 from kvstore.local_cluster.directory import ClusterDirectory, ClusterError, LocalNode
 from kvstore.storage.directory import DirectoryLock
 from tests.kvstore.api.nfs.mounted import mount
-from tests.kvstore.cluster import Kvd, kvctl, run_at_terminal, run_in_threads, within
+from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl, run_at_terminal, run_in_threads, within
 from tests.ports import free_ports
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
@@ -241,6 +242,7 @@ def test_new_cluster_does_not_take_over_files(directory: Path, name: str) -> Non
 
 
 def test_wipe_keeps_files_that_were_added(directory: Path) -> None:
+    make_key(KEY_FILE)
     directory.mkdir()
     ClusterDirectory(directory).create([9001])
     (directory / "tls").mkdir()
@@ -251,6 +253,7 @@ def test_wipe_keeps_files_that_were_added(directory: Path) -> None:
         file.write_text("mine")
     result = cluster(directory, "wipe", "--yes")
     assert (result.returncode, f"kept {directory}/node-1, ".encode() in result.stderr) == (0, True)
+    assert b"kept the cluster key " in result.stderr
     assert set(filter(Path.is_file, directory.rglob("*"))) == files
 
 

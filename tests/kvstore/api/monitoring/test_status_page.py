@@ -205,8 +205,8 @@ async def test_all_fields_are_documented(node: FakeNode) -> None:
 async def test_starting_node_gives_the_reason() -> None:
     async with serving(None) as port:
         status_data = await data(port)
-    assert status_data["state"] == "starting"
-    assert status_data["problems"][0]["message"] == "This node is not ready: starting."
+    assert status_data["state"] == "opening its ports"
+    assert status_data["problems"][0]["message"] == "This node is not ready: opening its ports."
 
 
 async def test_content_security_policy_allows_only_own_script() -> None:
