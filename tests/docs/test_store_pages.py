@@ -227,6 +227,57 @@ def test_nightly_job_is_retried_only_after_failure(user: dict[str, str]) -> None
     assert (result.stdout, result.stderr) == ("report\n" * 2, "")
 
 
+# ---------------------------------------------------------------------- web servers
+
+FLASK_APP, FASTAPI_APP, CELERY_APP, FASTAPI_TEST = blocks(page("web-servers"), "python")
+
+FLASK_TEST = """\
+from flask_app import app
+
+def test_visits_are_counted(kvstore_client):
+    assert [app.test_client().post("/visits").text for _ in range(2)] == ["1", "2"]
+"""
+
+FAKE_CELERY = """\
+class Celery(str):
+    task = staticmethod(lambda function: function)
+"""
+
+CELERY_TEST = """\
+import multiprocessing
+from tasks import send_report
+
+def test_task_runs_in_forked_worker(kvstore_client):
+    send_report("alice")
+    worker = multiprocessing.get_context("fork").Process(target=send_report, args=("bob",))
+    worker.start()
+    worker.join()
+    assert kvstore_client.count(prefix="sent/") == 2
+"""
+
+
+@pytest.mark.slow
+def test_web_server_examples(tmp_path: Path) -> None:
+    for package in ("fastapi", "flask", "httpx"):
+        pytest.importorskip(package)
+    (option,) = re.findall(r"`(addopts = .*?)`", page("web-servers"))
+    files = {
+        "pytest.ini": f"[pytest]\n{option}\n",
+        "app.py": FASTAPI_APP,
+        "test_app.py": FASTAPI_TEST,
+        "flask_app.py": FLASK_APP,
+        "test_flask_app.py": FLASK_TEST,
+        "celery.py": FAKE_CELERY,
+        "tasks.py": CELERY_APP,
+        "test_tasks.py": CELERY_TEST,
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    options = ("-q", "-p", "no:cacheprovider", "--disable-plugin-autoload")
+    result = run(sys.executable, "-m", "pytest", *options, cwd=tmp_path)
+    assert "3 passed" in result.stdout, result.stdout
+
+
 # ---------------------------------------------------------------------- tests with a store
 
 
