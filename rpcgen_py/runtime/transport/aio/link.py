@@ -14,6 +14,7 @@ from weakref import ref
 from rpcgen_py.runtime.client_core import invalid_reply_error
 from rpcgen_py.runtime.errors import ConnectionLostError, ReplyError, SendTimeout
 from rpcgen_py.runtime.record_marking import RecordError
+from rpcgen_py.runtime.transport.aio.cleanup import run_cleanup
 from rpcgen_py.runtime.transport.aio.sockets import LARGE_BUFFER_SIZE, Receiver, receive_buffer
 from rpcgen_py.runtime.transport.client_lifecycle import LARGE_TRANSFER, LinkBase
 from rpcgen_py.runtime.transport.connection import clamp_delay
@@ -246,12 +247,15 @@ class ClientProtocol(Receiver):
         self._flush()
         self._closing = True
         self._transport.close()
+        await run_cleanup(self._wait_until_closed)
+
+    async def _wait_until_closed(self) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_TIMEOUT):
                 await asyncio.shield(self._closed)
         if not self._closed.done():
             self._transport.abort()
-            await self._closed
+            await asyncio.shield(self._closed)
 
 
 class AsyncLink(ClientProtocol, LinkBase):

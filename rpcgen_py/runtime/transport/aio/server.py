@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.tls.session import start_server_tls
+from rpcgen_py.runtime.transport.aio.cleanup import run_cleanup
 from rpcgen_py.runtime.transport.aio.handlers import DEFERRED, HandlerRunner
 from rpcgen_py.runtime.transport.aio.server_stream import Connections, ServerStream
 from rpcgen_py.runtime.transport.aio.tls import AsyncPendingHandshake
@@ -368,7 +369,7 @@ class AsyncServer:
         return self
 
     async def __aexit__(self, *_error: object) -> None:
-        await self.stop()
+        await run_cleanup(self.stop)
 
 
 def watch_socket(
