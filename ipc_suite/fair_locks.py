@@ -20,13 +20,14 @@ from __future__ import annotations
 import os
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from itertools import cycle
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from ipc_suite import futex
 from ipc_suite.errors import ClosedError, IpcTimeout
-from ipc_suite.lock_context import lock_context
+from ipc_suite.lock_context import AsyncBlocks, FairLockContext
 from ipc_suite.mutex import (
     LOCK_SIZE,
     POLL_INTERVAL,
@@ -39,15 +40,17 @@ from ipc_suite.named_object import NamedObject, PickledByName, display_name
 from rpcgen_py.forks import notice_fork
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from ipc_suite.lock_context import LockContext
+    from collections.abc import Callable, Container, Iterable, Iterator
+    from contextlib import AbstractContextManager, ExitStack
 
 MAX_WAITERS: Final = 1024
 """Maximum number of threads in a queue. Others wait until one leaves, in no particular order."""
 
 _PAUSE_PER_SLOT: Final = 0.002
 """Seconds between a sleeper's checks, per slot in use. This limits the load of a long queue."""
+
+_TASK_GUARD_TIMEOUT: Final = 0.002
+"""Seconds for which a task may block its event loop to wait for the guard."""
 
 # Offsets in the memory of a queue.
 _USED: Final = LOCK_SIZE  # the offset of the count of slots ever used
@@ -71,7 +74,7 @@ class ReadWriteLock(PickledByName):
                 ...  # the data may be half written
 
     First come, first served: adjacent readers in the queue read together, and nobody overtakes.
-    So neither readers nor writers starve.
+    So neither readers nor writers starve. In a coroutine, write `async with`.
 
     `mode` sets the permission bits. Other users must pass the creator's user id as `owner`.
 
@@ -101,20 +104,35 @@ class ReadWriteLock(PickledByName):
         """
         return bool(self._death_flag[0])
 
-    def read_lock(self, timeout: float | None = None) -> LockContext[Self]:
+    def read_lock(self, timeout: float | None = None) -> FairLockContext[Self]:
         """Hold the lock to read. Raises `IpcTimeout` after `timeout` seconds."""
-        return self._hold(_READ, timeout)
+        return self._make_context(_READ, timeout)
 
-    def write_lock(self, timeout: float | None = None) -> LockContext[Self]:
+    def write_lock(self, timeout: float | None = None) -> FairLockContext[Self]:
         """Hold the lock to write. Raises `IpcTimeout` after `timeout` seconds."""
-        return self._hold(_WRITE, timeout)
+        return self._make_context(_WRITE, timeout)
 
     def close(self) -> None:
         """Stop using the lock. Safe to call more than once."""
         self._queue.close()
         self._shared.close()
 
-    @lock_context
+    def _make_context(self, tag: int, timeout: float | None) -> FairLockContext[Self]:
+        return FairLockContext(
+            partial(self._hold, tag, timeout), partial(self._hold_async, tag, timeout)
+        )
+
+    async def _hold_async(self, tag: int, timeout: float | None, block: ExitStack) -> Self:  # noqa: ASYNC109 (as in `_hold`)
+        await self._queue.enqueue_task(block, tag, timeout, max_slots=1)
+        if tag == _WRITE:
+            block.push(self._finish_writing)
+        return self
+
+    def _finish_writing(self, error: object, *_: object) -> None:
+        if error is None:
+            self._death_flag[0] = 0
+
+    @contextmanager
     def _hold(self, tag: int, timeout: float | None) -> Iterator[Self]:
         thread = threading.get_native_id()
         if thread in self._holders:
@@ -159,6 +177,9 @@ class FairSemaphore(PickledByName):
     thread that has a permit can release it. You keep it until you release it, or the thread or
     process ends, even if you keep no reference to the semaphore.
 
+    In a coroutine, write `async with pool` or `async with pool.permit()`. Each task then gets its
+    own permit, and other tasks run while one waits.
+
     If a holder dies, its permit becomes free. If `size` is None, the semaphore must already exist.
     `mode` sets the permission bits. Other users must pass the creator's user id as `owner`.
 
@@ -181,6 +202,7 @@ class FairSemaphore(PickledByName):
             self._queue = WaitQueue(shared, lambda _: permit_count, name=f"pool {name}")
         self._shared = shared
         self._file = str(shared.path)
+        self._blocks = AsyncBlocks()
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Acquire a permit. Return False if none is free within `timeout` seconds."""
@@ -205,16 +227,32 @@ class FairSemaphore(PickledByName):
         if permits := held_locks().get(self._file):  # otherwise the semaphore is closed
             permits.pop().__exit__(*error)
 
+    async def __aenter__(self) -> Permit:
+        return await self._blocks.enter(partial(self._hold_async, None))
+
+    async def __aexit__(self, *error: object) -> None:
+        self._blocks.exit(*error)
+
     def _acquire(self, timeout: float | None) -> Permit:
         context = self.permit(timeout)
         permit = context.__enter__()
         held_locks().setdefault(self._file, []).append(context)
         return permit
 
-    @lock_context
-    def permit(self, timeout: float | None = None) -> Iterator[Permit]:
+    def permit(self, timeout: float | None = None) -> FairLockContext[Permit]:
         """Hold a permit. Raises `IpcTimeout` after `timeout` seconds."""
-        with self._queue.enqueue(os.getpid(), timeout):
+        return FairLockContext(
+            lambda: self._hold(self._queue.enqueue(os.getpid(), timeout)),
+            partial(self._hold_async, timeout),
+        )
+
+    async def _hold_async(self, timeout: float | None, block: ExitStack) -> Permit:  # noqa: ASYNC109 (as in `permit`)
+        await self._queue.enqueue_task(block, os.getpid(), timeout, max_slots=self.size)
+        return block.enter_context(self._hold(nullcontext()))
+
+    @contextmanager
+    def _hold(self, admission: AbstractContextManager[None]) -> Iterator[Permit]:
+        with admission:
             # Every admitted thread is guaranteed a free permit, but the free one may change during
             # the scan, so keep cycling.
             for number, permit_lock in cycle(enumerate(self._permit_locks)):  # noqa: B007 (used below)
@@ -258,6 +296,7 @@ class WaitQueue:
         memory = shared.memory
         self._guard = RobustLock(memory, is_new=shared.is_new, name=name, check=shared.check)
         self._memory = memory
+        self._path = shared.path
         self._used = memory[_USED:_TICKETS].cast("Q")
         self._tickets = memory[_TICKETS:_TAGS].cast("Q")
         self._tags = memory[_TAGS:_ASLEEP].cast("Q")
@@ -268,19 +307,21 @@ class WaitQueue:
         self._name = name
 
     @contextmanager
-    def enqueue(self, tag: int, timeout: float | None = None) -> Iterator[None]:
+    def enqueue(
+        self, tag: int, timeout: float | None = None, task_slots: list[int] | None = None
+    ) -> Iterator[None]:
         """Wait in the queue until you are admitted, and stay there during the `with` block.
 
         Raises `IpcTimeout` after `timeout` seconds, and `RuntimeError` if this thread would wait
-        for itself.
+        for itself. With `task_slots`, do not wait, but only free the slot in that list at the end.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         # `_enter` fills this list. A return value would be lost if a signal handler raised.
-        own_slots: list[int] = []
+        own_slots = [] if task_slots is None else task_slots
         notice_fork()
         process = this_process[0]  # replaced on fork, so it tells a child from its parent
         try:
-            while not self._guard.run(
+            while task_slots is None and not self._guard.run(
                 _guard_timeout(deadline), self._advance, tag, own_slots, deadline
             ):
                 self._sleep(own_slots, deadline)
@@ -300,6 +341,38 @@ class WaitQueue:
                         self._owner_locks[own_slots[0]].is_held = False
                         self._owner_locks[own_slots[0]].unlock()
 
+    async def enqueue_task(
+        self,
+        block: ExitStack,
+        tag: int,
+        timeout: float | None,  # noqa: ASYNC109 (as in `enqueue`)
+        max_slots: int,
+    ) -> None:
+        """Do as `enqueue` does for a task, which may have `max_slots`. It stays during `block`."""
+        import asyncio
+
+        from ipc_suite.task_lines import find_line
+
+        line = find_line(self._path)
+        if line.count_own_slots() >= max_slots:
+            raise RuntimeError(f"{self._name}: this task already holds it")
+        own_slots: list[int] = []
+
+        def advance() -> bool:
+            try:
+                return self._guard.run(
+                    _TASK_GUARD_TIMEOUT, self._advance, tag, own_slots, None, line.tasks
+                )
+            except IpcTimeout:
+                return False
+
+        block.enter_context(self.enqueue(tag, task_slots=own_slots))
+        try:
+            async with asyncio.timeout(timeout):
+                await line.wait(block, own_slots, advance, self._asleep.__getitem__)
+        except TimeoutError:
+            raise IpcTimeout(f"{self._name}: timed out before it was free") from None
+
     def admitted_tags(self) -> list[int]:
         """Return the tags of the admitted threads, in the order of the queue."""
         return self._guard.run(None, self._living_tags)
@@ -310,11 +383,13 @@ class WaitQueue:
             lock.detach()
         self._owner_locks.clear()
 
-    def _advance(self, tag: int, own_slots: list[int], deadline: float | None) -> bool:
+    def _advance(
+        self, tag: int, own_slots: list[int], deadline: float | None, tasks: Container[int] = ()
+    ) -> bool:
         """Enter the queue, unless this thread is in it. Return whether the thread is admitted."""
         if not own_slots and self._enter(tag, own_slots):
             return True
-        return bool(own_slots) and self._check_admitted(own_slots[0], deadline)
+        return bool(own_slots) and self._check_admitted(own_slots[0], deadline, tasks)
 
     def _enter(self, tag: int, own_slots: list[int]) -> bool:
         """Take a free slot, if any, and add it to `own_slots`.
@@ -342,8 +417,11 @@ class WaitQueue:
         own_slots.append(slot)
         return ticket == 1
 
-    def _check_admitted(self, slot: int, deadline: float | None) -> bool:
-        """Return whether the slot is admitted. If not, mark it as asleep."""
+    def _check_admitted(self, slot: int, deadline: float | None, tasks: Container[int]) -> bool:
+        """Return whether the slot is admitted. If not, mark it as asleep.
+
+        `tasks` has the slots that this thread can free while the caller waits.
+        """
         admitted = self._admitted_slots()
         # A waiting thread that has died can block the ones after it.
         while slot not in admitted and self._remove_dead(self._admitted_slots(extra=1)):
@@ -354,7 +432,9 @@ class WaitQueue:
         if (
             not is_admitted
             and (deadline is None or time.monotonic() < deadline)
-            and all(self._owner_lock(holder).is_owned() for holder in admitted)
+            and all(
+                holder not in tasks and self._owner_lock(holder).is_owned() for holder in admitted
+            )
         ):
             raise RuntimeError(f"{self._name}: this thread already holds it")
         return is_admitted

@@ -10,6 +10,8 @@ Use them in place of the `send` and `receive` methods:
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -57,17 +59,21 @@ async def send_async(
     message: str | bytes,
     timeout: float | None = None,  # noqa: ASYNC109 (as in `send`)
 ) -> None:
-    """Call `to.send` without blocking the loop."""
+    """Call `to.send` without blocking the loop. A cancelled call may still send the message."""
     message = as_bytes(message)
-    if len(message) <= _MAX_DIRECT_SIZE:
-        try:
-            to.send(message, 0)
-        except IpcTimeout:
-            if timeout is not None and timeout <= 0:
-                raise
-        else:
+    if len(message) > _MAX_DIRECT_SIZE:
+        await asyncio.to_thread(to.send, message, timeout)
+        return
+    deadline = inf if timeout is None else monotonic() + timeout
+    with suppress(IpcTimeout):
+        to.send(message, 0)
+        return
+    # Cancelling does not end a thread, and `asyncio.run` waits for it. So it waits only briefly.
+    while (remaining := deadline - monotonic()) > _CHECK_INTERVAL:
+        with suppress(IpcTimeout):
+            await asyncio.to_thread(to.send, message, _CHECK_INTERVAL)
             return
-    await asyncio.to_thread(to.send, message, timeout)
+    await asyncio.to_thread(to.send, message, max(remaining, 0))
 
 
 async def _wait_readable(descriptor: int, seconds: float) -> None:
