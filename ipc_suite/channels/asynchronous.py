@@ -10,8 +10,8 @@ Use them in place of the `send` and `receive` methods:
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from math import inf
+from concurrent.futures import Future
+from threading import Thread
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -61,19 +61,28 @@ async def send_async(
 ) -> None:
     """Call `to.send` without blocking the loop. A cancelled call may still send the message."""
     message = as_bytes(message)
-    if len(message) > _MAX_DIRECT_SIZE:
-        await asyncio.to_thread(to.send, message, timeout)
-        return
-    deadline = inf if timeout is None else monotonic() + timeout
-    with suppress(IpcTimeout):
-        to.send(message, 0)
-        return
-    # Cancelling does not end a thread, and `asyncio.run` waits for it. So it waits only briefly.
-    while (remaining := deadline - monotonic()) > _CHECK_INTERVAL:
-        with suppress(IpcTimeout):
-            await asyncio.to_thread(to.send, message, _CHECK_INTERVAL)
+    if len(message) <= _MAX_DIRECT_SIZE:
+        try:
+            to.send(message, 0)
+        except IpcTimeout:
+            if timeout is not None and timeout <= 0:
+                raise
+        else:
             return
-    await asyncio.to_thread(to.send, message, max(remaining, 0))
+    sent = Future[None]()
+    sent.set_running_or_notify_cancel()
+
+    def send() -> None:
+        try:
+            to.send(message, timeout)
+        except Exception as error:  # noqa: BLE001 (raised in the task)
+            sent.set_exception(error)
+        else:
+            sent.set_result(None)
+
+    # Not `to_thread`: after a cancellation, the program could not exit until there is room.
+    Thread(target=send, name="send_async", daemon=True).start()
+    await asyncio.wrap_future(sent)
 
 
 async def _wait_readable(descriptor: int, seconds: float) -> None:

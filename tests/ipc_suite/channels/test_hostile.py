@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import select
 import socket
 import stat
 import struct
+import threading
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from select import PIPE_BUF
@@ -14,6 +16,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from ipc_suite import send_async
 from ipc_suite.channels.interface import MessageServer
 from ipc_suite.channels.transports import connect, listen
 from ipc_suite.errors import ClosedError, IpcTimeout
@@ -160,6 +163,21 @@ def test_full_socket_buffer_keeps_connection_open(transport: str, name: str) -> 
         assert client.is_connected()
         for _ in range(count):
             assert channel.receive(timeout=5) == message
+
+
+def test_event_loop_ends_after_cancelled_send(name: str) -> None:
+    async def cancel_send() -> None:
+        task = asyncio.create_task(send_async(channel, message))
+        await asyncio.sleep(0.01)
+        assert task.cancel()
+
+    message = bytes(1 << 20)  # more than a socket's buffer
+    with listen("unix", name) as server, connect("unix", name) as channel:
+        asyncio.run(cancel_send())
+        assert server.receive(timeout=30)[1] == message
+        for thread in threading.enumerate():
+            if thread.name == "send_async":
+                thread.join()
 
 
 def test_copied_descriptor_of_closed_connection(name: str) -> None:
