@@ -10,10 +10,11 @@ from contextlib import suppress
 
 import pytest
 
-from ipc_suite import fair_locks
+from ipc_suite import wait_queue
 from ipc_suite.errors import ClosedError, IpcTimeout, ObjectNotFoundError
-from ipc_suite.fair_locks import QUEUE_SIZE, FairSemaphore, ReadWriteLock, WaitQueue
+from ipc_suite.fair_locks import FairSemaphore, ReadWriteLock
 from ipc_suite.named_object import NamedObject
+from ipc_suite.wait_queue import QUEUE_SIZE, WaitQueue
 from tests.breakpoints import fork, was_killed
 from tests.ipc_suite.conftest import CODE, EACH_STEP, killed_at_each_step
 
@@ -134,7 +135,7 @@ def test_sleepers_notice_dead_holder(name: str) -> None:
 @pytest.mark.never_retried
 def test_slots_of_killed_readers_are_reused(name: str) -> None:
     lock = ReadWriteLock(name)
-    readers = fair_locks.MAX_WAITERS // 2
+    readers = wait_queue.MAX_WAITERS // 2
 
     def read_by_many() -> None:
         barrier = threading.Barrier(readers + 1)
