@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -14,6 +16,7 @@ from kvstore.client.leases import LeaseKeeper
 from kvstore.errors import StoreClosedError
 from tests.breakpoints import run_with_breakpoint
 from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.client.shared_keys import SharedKeys
 from tests.kvstore.client.test_interruptions import CODE, IS_SOAK
 from tests.rpcgen_py.runtime.transport.harness import in_thread, wait_until
 
@@ -34,7 +37,13 @@ def cluster() -> Iterator[Cluster]:
 
 
 def interrupt_everywhere(
-    cluster: Cluster, operation: Operation, handler: Operation, *, step_size: int, is_first: bool
+    cluster: Cluster,
+    operation: Operation,
+    handler: Operation,
+    *,
+    step_size: int,
+    is_first: bool,
+    **options: Any,
 ) -> None:
     """Run `operation` again and again, each time with `handler` at a later moment."""
 
@@ -47,10 +56,11 @@ def interrupt_everywhere(
             kind="handler",
         )[1]
 
-    with kvstore.connect(cluster.servers, timeout=FOREVER) as store:
+    connect = partial(kvstore.connect, cluster.servers, timeout=FOREVER, **options)
+    with connect() as store:
         operation(store)  # imports all modules
         for step in count(step=1 if IS_SOAK else step_size):
-            with kvstore.connect(cluster.servers, timeout=FOREVER) as new_store:
+            with connect() as new_store:
                 used_store = new_store if is_first else store
                 if not in_thread(lambda s=used_store, step=step: run(s, step)).result(30):
                     return
@@ -112,6 +122,34 @@ def test_nested_lease_is_revoked(cluster: Cluster) -> None:
     interrupt_everywhere(cluster, keep_lease, keep_lease, step_size=7, is_first=False)
     with kvstore.connect(cluster.servers) as store:
         assert list(store.leases()) == []
+
+
+@pytest.mark.parametrize("closes", [False, True], ids=["get", "close"])
+@pytest.mark.parametrize("is_first", [True, False], ids=["first call", "later call"])
+def test_local_cache_returns_right_values(cluster: Cluster, is_first: bool, closes: bool) -> None:
+    def get(store: kvstore.Store, key: bytes = b"outer") -> None:
+        shared_keys.put(key, key)  # so that the reader's copy is out of date
+        item = store.get(key)
+        assert item is not None
+        assert item.value == key
+
+    def handle(store: kvstore.Store) -> None:
+        if closes:
+            store.close()
+        else:
+            get(store, b"nested")
+
+    def get_unless_closed(store: kvstore.Store) -> None:
+        with suppress(StoreClosedError):
+            get(store)
+
+    with SharedKeys(cluster.nodes[0]) as shared_keys, kvstore.connect(cluster.servers) as writer:
+        for key in (b"outer", b"nested"):
+            writer.put(key, key)
+        shared_keys.set_revision(100)
+        interrupt_everywhere(
+            cluster, get_unless_closed, handle, step_size=5, is_first=is_first, local_cache=True
+        )
 
 
 def test_close_lets_put_succeed_or_fail(cluster: Cluster) -> None:
