@@ -15,7 +15,8 @@ import errno
 import socket
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakMethod
 
 from rpcgen_py.runtime.errors import (
@@ -26,24 +27,27 @@ from rpcgen_py.runtime.errors import (
     RemoteSystemError,
 )
 from rpcgen_py.runtime.precomputed_headers import MARK_SIZE, MAX_DATAGRAM
+from rpcgen_py.runtime.program import null_procedure
+from rpcgen_py.runtime.transport.dialer import Dialer, halfway_to
+from rpcgen_py.runtime.transport.happy_eyeballs import find_responding_address
 from rpcgen_py.runtime.transport.sockets import (
     DONT_WAIT,
     reason_of,
     reraise_signal_error,
+    resolve_with,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from rpcgen_py.runtime.address import Address
+    from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.transport.client_options import (
         AddrInfo,
         ClientSettings,
         Retransmission,
         SocketAddress,
     )
-
-R = TypeVar("R")
 
 _RECVERR: Final = {
     socket.AF_INET: (socket.IPPROTO_IP, 11),
@@ -61,8 +65,8 @@ _MAX_QUEUED: Final = 4096
 """Maximum number of datagrams to read after an error, as new ones may keep arriving."""
 
 
-class DatagramClient:
-    """Base class of both UDP clients. It sends calls and handles replies, but never waits.
+class DatagramClient(Dialer):
+    """Base class of both UDP clients. It finds the server, sends calls and handles replies.
 
     `_addrinfo` is the address that the socket sends to. If the host has several addresses,
     `_addrinfos` lists them until the first call, which chooses one. `_retransmissions` has an entry
@@ -70,34 +74,62 @@ class DatagramClient:
     """
 
     _socket: DatagramSocket | None = None
+    _addrinfo: AddrInfo
 
-    def __init__(self, settings: ClientSettings, addrinfos: list[AddrInfo]) -> None:
-        self._settings = settings
-        self._address = settings.address
-        self._core = settings.core
-        self._core.on_call = WeakMethod(self._reject_call)
-        # With several addresses, this flag makes the first call choose one.
-        self._core.may_have_moved = len(addrinfos) > 1 and not settings.sockets.has_user_socket
+    def __init__(self, settings: ClientSettings) -> None:
+        settings.core.on_call = WeakMethod(self._reject_call)
         self._sockets = settings.sockets
         self._retransmit_after = settings.retransmit_after
-        self.limit = settings.core.limit
-        self.timeout = settings.timeout
-        self._addrinfos = addrinfos if self._core.may_have_moved else []
-        self._addrinfo = addrinfos[0]
+        self._addrinfos: list[AddrInfo] = []
         self._retransmissions: dict[int, Retransmission] = {}
+        super().__init__(settings)
 
-    def _change_address(self, address: Address, addrinfo: AddrInfo) -> bool:
-        """Set the server's address. Return whether it has changed.
+    @property
+    def _address(self) -> Address:
+        return self._settings.address
 
-        If so, calls in progress fail, because two servers could execute them.
+    @property
+    def _is_opened(self) -> bool:
+        return hasattr(self, "_addrinfo")
+
+    async def _open_socket(self, deadline: float) -> None:
+        addrinfos = await resolve_with(self._waiter, self._address, deadline)
+        if len(addrinfos) == 1 or not self._is_opened:
+            self._change_address(addrinfos[0])
+        # With several addresses, the next call chooses one, as it knows the program to probe.
+        self._core.may_have_moved = len(addrinfos) > 1 and not self._sockets.has_user_socket
+        self._addrinfos = addrinfos if self._core.may_have_moved else []
+        if self._socket is None and not self._addrinfos:
+            self._open()
+
+    async def _choose_address(self, procedure: Procedure[..., Any], deadline: float) -> None:
+        """Choose one of the host's addresses. Except after `_open_socket`, look them up again.
+
+        `procedure` can be any procedure of the server's program.
         """
-        self._address = address
-        if addrinfo == self._addrinfo:
-            return False
-        self._close_socket()
-        self._core.disconnect("the server's address has changed", server=address)
+        addrinfos, self._addrinfos = self._addrinfos, []
+        with suppress(ConnectError, TimeoutError):  # keep the old address
+            if not addrinfos:
+                await self._ask_rpcbind(deadline)
+                addrinfos = await resolve_with(self._waiter, self._address, halfway_to(deadline))
+            addrinfo: AddrInfo | None = addrinfos[0]
+            if len(addrinfos) > 1:
+                null = null_procedure(procedure.program, procedure.version)
+                call, deadline = self._core.encode(null, b"")[1][MARK_SIZE:], halfway_to(deadline)
+                search = partial(
+                    find_responding_address, addrinfos, call, deadline, DatagramSocket, self._waiter
+                )
+                addrinfo = await self._waiter.run_in_thread(search, deadline)
+            if addrinfo is not None:
+                self._change_address(addrinfo)
+        self._core.may_have_moved = False
+
+    def _change_address(self, addrinfo: AddrInfo) -> None:
+        """Set the server's address. If it is new, calls fail, as two servers could execute them."""
+        if self._is_opened and addrinfo != self._addrinfo:
+            self._close_socket()
+            self._core.disconnect("the server's address has changed", server=self._address)
         self._addrinfo = addrinfo
-        return True
 
     def _open(self) -> DatagramSocket:
         """Open a socket. Raises `ConnectError`."""
@@ -121,7 +153,7 @@ class DatagramClient:
 
     def _transmit(self, message: bytes) -> None:
         """Send a call once. Raises `NotSentError`."""
-        datagram = to_datagram(message)
+        datagram = to_datagram(message, self._settings.max_datagram)
         if self._core.closed:
             raise ConnectionClosedError("closed by this client", server=self._address)
         for attempt in range(3):
@@ -189,13 +221,13 @@ class DatagramClient:
             self._core.fail(call, problem)
 
 
-def to_datagram(message: bytes) -> memoryview:
+def to_datagram(message: bytes, max_size: int = MAX_DATAGRAM) -> memoryview:
     """Return a call without its record mark. Raises `NotSentError` if it is too large for UDP."""
     datagram = memoryview(message)[MARK_SIZE:]
-    if len(datagram) > MAX_DATAGRAM:
+    if len(datagram) > max_size:
         raise NotSentError(
-            f"a call of {len(datagram)} bytes is too large for UDP, which allows "
-            f"{MAX_DATAGRAM}; use TCP"
+            f"a call of {len(datagram)} bytes is too large for UDP, which allows {max_size}; "
+            "use TCP, or raise max_datagram if the server accepts more"
         )
     return datagram
 

@@ -13,15 +13,18 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from contextlib import contextmanager
+from contextlib import suppress
+from functools import partial
+from threading import Thread
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 from weakref import WeakMethod
 
 from rpcgen_py.runtime.errors import ConnectError
+from rpcgen_py.runtime.transport.dialer import NO_REPLY_ERRORS, Backoff, Dialer, OnConnectError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from rpcgen_py.runtime.address import Address
     from rpcgen_py.runtime.program import Procedure
@@ -37,6 +40,9 @@ Fewer bytes arrive quickly even on a slow link.
 
 _MAX_INTERVAL_FACTOR: Final = 4
 """Longest time between keepalive calls, as a multiple of `keepalive`."""
+
+_STABLE_AFTER: Final = 5.0
+"""Seconds that a link must have lasted for a subscriber to reconnect at once."""
 
 
 class Keepalive:
@@ -146,7 +152,7 @@ class LinkBase(ABC):
 L = TypeVar("L", bound=LinkBase)
 
 
-class Lifecycle(Generic[L]):
+class Lifecycle(Dialer, Generic[L]):
     """Base class of both stream connections. If the link is lost, the next call opens a new one.
 
     If it is lost before the server has read a call, the call is retried once on the new link.
@@ -155,18 +161,17 @@ class Lifecycle(Generic[L]):
     firewall may have silently dropped the old one. Other calls in flight stay on the old one.
     """
 
-    on_connect: Callable[[], object] | None = None
-    """Called whenever the client has reconnected. In asyncio, it may return an awaitable."""
+    on_connect_errors: ClassVar[type[Exception]]
+    """The errors of `on_connect` that a call reports as `ConnectError`."""
+
+    _connected_at: float | None = None
 
     def __init__(self, settings: ClientSettings) -> None:
-        self._settings = settings  # with the server's latest address
-        self._core = settings.core
-        self.limit = settings.core.limit
-        self.timeout = settings.timeout
         self._programs: ServerCore | None = None  # the programs that the server can call
         self._link: L | None = None  # it takes new calls, unless it is closed
         self._retired: list[L] = []
-        super().__init__()
+        self._backoff = Backoff()
+        super().__init__(settings)
 
     @property
     def keepalive(self) -> float:
@@ -181,10 +186,22 @@ class Lifecycle(Generic[L]):
                 link.keepalive.seconds = seconds
 
     def after_fork(self) -> None:
-        """Leave the links to the parent process."""
+        """Leave the links to the parent process. A subscriber must get a link of its own."""
+        self._core.after_fork()
+        self._forget_links()
+        if self._programs is not None and not self._core.closed:
+            with suppress(RuntimeError):  # there are too many threads
+                Thread(target=self._resubscriber(), name="rpc-reconnect", daemon=True).start()
+
+    def _forget_links(self) -> None:
         for link in self._links:
             link.after_fork()
         self._link, self._retired = None, []
+
+    def _resubscriber(self) -> Callable[[], object]:
+        """Return a function that subscribes in a forked child, or says that the client cannot."""
+        message = "%s: after a fork, only the parent gets the server's calls; connect in the child"
+        return partial(_warn, message, self._settings.address)
 
     @property
     def _links(self) -> list[L]:
@@ -198,6 +215,19 @@ class Lifecycle(Generic[L]):
         link = self._link
         return expects_calls and (link is None or link.is_closed) and not self._core.closed
 
+    def reconnect_delay(self, error: BaseException | None = None) -> float:
+        """Return the seconds until a client that `must_reconnect` tries it. Log the last `error`.
+
+        The delay also grows if the server accepts each connection, but soon closes it.
+        """
+        if error is not None:
+            _warn("%s; trying again", error)
+        if self._connected_at is not None:
+            if monotonic() - self._connected_at > _STABLE_AFTER:
+                self._backoff = Backoff()
+            self._connected_at = math.inf
+        return self._backoff.next()
+
     def _programs_with(self, handler: Handler, program: int | None) -> ServerCore:
         """Return the programs that the server can call, after adding `handler` to them."""
         from rpcgen_py.runtime.transport.limits import make_server_core
@@ -206,26 +236,36 @@ class Lifecycle(Generic[L]):
         programs.add(handler, program, replace_old=True)
         return programs
 
-    @contextmanager
-    def _running_on_connect(self, errors: type[Exception]) -> Iterator[None]:
-        """Drop the new link if `on_connect` fails in the block. `errors` become `ConnectError`."""
+    @abstractmethod
+    async def _call_on_connect(self, on_connect: Callable[[], object], deadline: float) -> None:
+        """Call `on_connect`, and let only its calls use the link until it returns."""
+
+    async def _run_on_connect(self, deadline: float) -> None:
+        """Run `on_connect`, and drop the link if it fails. `connect` raises its errors as is."""
         try:
-            yield
+            if self.on_connect is not None:
+                await self._call_on_connect(self.on_connect, deadline)
         except BaseException as error:
             if self._link is not None:
                 self._link.abort("on_connect failed")
             self._link = None
-            if isinstance(error, errors):
-                server = self._settings.address
-                raise ConnectError(f"on_connect failed: {error}", server=server) from error
+            message, server = f"on_connect failed: {error}", self._settings.address
+            if isinstance(error, NO_REPLY_ERRORS):
+                raise ConnectError(message, server=server) from error
+            if self._connected_at is not None and isinstance(error, self.on_connect_errors):
+                raise OnConnectError(message, server=server) from error
             raise
+        self._connected_at = monotonic()
+
+    async def _follow_server(self, deadline: float) -> None:
+        """Ask rpcbind for the address, because the server no longer has the program."""
+        self._core.may_have_moved = False
+        await self._ask_rpcbind(deadline)
 
     def _move_to(self, address: Address) -> None:
-        """Use the address that rpcbind has reported. If it is new, retire the link."""
-        if address != self._settings.address:
-            if self._link is not None:
-                self._retire(self._link)
-            self._settings = self._settings._replace(address=address)
+        if self._link is not None:
+            self._retire(self._link)
+        super()._move_to(address)
 
     def _retire_if_silent(self, link: L, since: float) -> None:
         """Retire a link after a call on it has failed, if nothing has arrived `since` it began."""
@@ -242,3 +282,9 @@ class Lifecycle(Generic[L]):
             self._retired = [*(older for older in self._retired if not older.is_closed), link]
             link.retire()
             self._link = None
+
+
+def _warn(message: str, subject: object) -> None:
+    from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+
+    rate_limited_logger(__name__).warning(message, subject)

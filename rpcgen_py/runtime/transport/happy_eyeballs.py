@@ -13,26 +13,25 @@ from __future__ import annotations
 import errno
 import os
 import socket
-import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from itertools import zip_longest
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from rpcgen_py.runtime.errors import ConnectError
 from rpcgen_py.runtime.transport.client_options import closing_on_error
-from rpcgen_py.runtime.transport.connection import clamp_delay
 from rpcgen_py.runtime.transport.sockets import (
+    AF_UNIX,
     reason_of,
     reject_self_connection,
     reraise_signal_error,
-    resolve,
-    set_operation_timeout,
+    resolve_with,
     set_up_stream,
 )
+from rpcgen_py.runtime.transport.waiting import Waiter, run_blocking
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from selectors import BaseSelector
 
     from rpcgen_py.runtime.address import Address
@@ -58,82 +57,58 @@ def interleave_families(addrinfos: list[AddrInfo]) -> list[AddrInfo]:
     return [addrinfo for group in groups for addrinfo in group if addrinfo]
 
 
-def connect_stream(address: Address, deadline: float, sockets: ClientSockets) -> socket.socket:
+def connect_stream(
+    address: Address, deadline: float, sockets: ClientSockets, waiter: Waiter | None = None
+) -> socket.socket:
     """Return a connected socket in blocking mode, with Nagle's algorithm disabled.
 
     `deadline` is on `time.monotonic`'s clock. If the host has several addresses, use the first that
-    responds (see `connect_first`). Raises `ConnectError` with the last error.
+    responds. Raises `ConnectError` with the last error.
     """
-    if (user_socket := sockets.take_user_socket()) is not None:
-        user_socket.setblocking(True)
-        set_up_stream(user_socket)
-        return user_socket
-    addrinfos = resolve(address, seconds=deadline - monotonic())
-    try:
-        if len(addrinfos) == 1:
-            sock = _connect(*addrinfos[0], deadline, sockets)
-        else:
-            sock = connect_first(addrinfos, deadline, sockets)
-    except OSError as error:
-        reraise_signal_error(error)
-        raise ConnectError(reason_of(error), server=address) from error
-    sock.settimeout(None)
+    if (sock := sockets.take_user_socket()) is None:
+        waiter = waiter or Waiter()
+        addrinfos = run_blocking(resolve_with(waiter, address, deadline))
+        try:
+            sock = _connect_first(addrinfos, waiter.time_slices(deadline), sockets)
+        except OSError as error:
+            reraise_signal_error(error)  # and our own errors, which have no `errno` either
+            raise ConnectError(reason_of(error), server=address) from error
+    sock.setblocking(True)
     set_up_stream(sock)
     return sock
 
 
-def _connect(
-    family: int, sockaddr: SocketAddress, deadline: float, sockets: ClientSockets
+def _connect_first(
+    addrinfos: list[AddrInfo], time_slices: Iterator[float], sockets: ClientSockets
 ) -> socket.socket:
-    for sock in sockets.candidates(family, socket.SOCK_STREAM):
-        with closing_on_error(sock):
-            while True:
-                set_operation_timeout(sock, deadline - monotonic())
-                try:
-                    sock.connect(sockaddr)
-                except (BlockingIOError, TimeoutError) as error:
-                    if monotonic() >= deadline:
-                        raise TimeoutError(errno.ETIMEDOUT, "timed out") from None
-                    reraise_signal_error(error)
-                    time.sleep(_BACKLOG_RETRY_DELAY)  # a Unix socket's backlog is full
-                else:
-                    reject_self_connection(sock)
-                    return sock
-    raise AssertionError("`candidates` never ends")
-
-
-def connect_first(
-    addrinfos: list[AddrInfo], deadline: float, sockets: ClientSockets
-) -> socket.socket:
-    """Return a TCP connection to the first address that accepts one, in non-blocking mode.
-
-    If none does before `deadline`, raise the last error: an OSError, such as `ConnectError`.
-    """
+    """Return a connection to the first address that accepts one, or raise the last OSError."""
     from selectors import EVENT_WRITE, DefaultSelector
 
     untried = interleave_families(addrinfos)
-    problem: Exception = OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
     next_attempt_at = monotonic()
     with DefaultSelector() as selector:
         try:
-            while untried or selector.get_map():
+            for seconds in time_slices:
                 now = monotonic()
-                if now >= deadline:
-                    raise TimeoutError(errno.ETIMEDOUT, "timed out")
                 try:
                     if untried and now >= next_attempt_at:
-                        selector.register(_start_connecting(*untried.pop(0), sockets), EVENT_WRITE)
+                        addrinfo = untried.pop(0)
+                        selector.register(_start_connecting(*addrinfo, sockets), EVENT_WRITE)
                         next_attempt_at = now + ATTEMPT_DELAY
-                    wake_at = min(next_attempt_at, deadline) if untried else deadline
-                    for key, _ in selector.select(clamp_delay(wake_at - now)):
+                    until_next = next_attempt_at - now if untried else seconds
+                    for key, _ in selector.select(min(seconds, until_next)):
                         selector.unregister(key.fileobj)
                         return _finish_connecting(cast("socket.socket", key.fileobj))
+                except BlockingIOError:  # a Unix socket's backlog is full
+                    untried.append(addrinfo)
+                    next_attempt_at = now + _BACKLOG_RETRY_DELAY
                 except OSError as error:
+                    if not (untried or selector.get_map()):
+                        raise
                     if not isinstance(error, ConnectError):
                         reraise_signal_error(error)
-                    problem = error
                     next_attempt_at = now  # try the next address at once
-            raise problem
+            raise TimeoutError(errno.ETIMEDOUT, "timed out")
         finally:
             for key in list(selector.get_map().values()):
                 cast("socket.socket", key.fileobj).close()
@@ -146,7 +121,7 @@ def _start_connecting(
     for sock in sockets.candidates(family, socket.SOCK_STREAM):
         with closing_on_error(sock):
             sock.setblocking(False)
-            with suppress(BlockingIOError):
+            with nullcontext() if family == AF_UNIX else suppress(BlockingIOError):
                 sock.connect(sockaddr)
             return sock
     raise AssertionError("`candidates` never ends")
@@ -169,6 +144,7 @@ def find_responding_address(
     call: bytes,
     deadline: float,
     wrap_socket: Callable[[socket.socket, SocketAddress], Any],
+    waiter: Waiter,
 ) -> AddrInfo | None:
     """Return the first address where a UDP server replies to `call`, a call of procedure 0.
 
@@ -196,18 +172,19 @@ def find_responding_address(
                     reraise_signal_error(error)
                     selector.unregister(key.fileobj)
                     continue
-                xid = call[:4]
-                addrinfo = _await_reply(selector, xid, min(monotonic() + pause, deadline))
-                if addrinfo is not None:
+                time_slices = waiter.time_slices(min(monotonic() + pause, deadline))
+                if (addrinfo := _await_reply(selector, call[:4], time_slices)) is not None:
                     return addrinfo
             pause *= 2
     return None
 
 
-def _await_reply(selector: BaseSelector, xid: bytes, deadline: float) -> AddrInfo | None:
-    """Return the address that replies first, or None after an error or at `deadline`."""
-    while (remaining := deadline - monotonic()) > 0:
-        for key, _ in selector.select(remaining):
+def _await_reply(
+    selector: BaseSelector, xid: bytes, time_slices: Iterator[float]
+) -> AddrInfo | None:
+    """Return the address that replies first, or None after an error or a timeout."""
+    for seconds in time_slices:
+        for key, _ in selector.select(seconds):
             sock, addrinfo = key.data
             try:
                 if sock.recv(_RECEIVE_SIZE).startswith(xid):

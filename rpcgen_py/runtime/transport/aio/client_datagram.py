@@ -4,49 +4,38 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 from weakref import ref
 
 from msgspec import Struct
 
-from rpcgen_py.runtime.client_core import ClientCore
+from rpcgen_py.forks import notice_fork
 from rpcgen_py.runtime.errors import (
     ConnectError,
     NotSentError,
     RemoteSystemError,
     ReplyTimeout,
-    RpcError,
 )
-from rpcgen_py.runtime.program import null_procedure
-from rpcgen_py.runtime.transport.aio.sockets import first_result, resolve_async
+from rpcgen_py.runtime.transport.aio.dialer import AsyncDialer
 from rpcgen_py.runtime.transport.client_datagram import (
     RECEIVE_SIZE,
     DatagramClient,
     with_tcp_hint,
 )
 from rpcgen_py.runtime.transport.client_options import (
-    ClientSockets,
     Retransmission,
-    expecting_reply,
-    keep_trying_async,
-    probe_timeout,
 )
 from rpcgen_py.runtime.transport.connection import (
-    AsyncConnection,
     clamp_delay,
     close_unreferenced,
     pack_arguments,
 )
-from rpcgen_py.runtime.transport.happy_eyeballs import interleave_families
-from rpcgen_py.runtime.transport.sockets import host_of
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.client_core import PendingCall
     from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.transport.client_datagram import DatagramSocket
-    from rpcgen_py.runtime.transport.client_options import AddrInfo, ClientSettings
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -76,41 +65,41 @@ class _DatagramCall(Struct, eq=False):
             self.future.set_result(None)
 
 
-class AsyncDatagramConnection(DatagramClient, AsyncConnection):
+class AsyncDatagramConnection(DatagramClient, AsyncDialer):
     """A UDP client for one server. It accepts replies from that server only.
 
     A call raises `NotSentError` if it does not fit into one datagram, or if `max_pending` calls are
     already in flight.
     """
 
-    def __init__(self, settings: ClientSettings, addrinfos: list[AddrInfo]) -> None:
-        DatagramClient.__init__(self, settings, addrinfos)
-        self._lookup: asyncio.Task[None] | None = None
-        self._reader: asyncio.Task[None] | None = None  # on Windows
-        if not self._addrinfos:
-            self._open()
-        AsyncConnection.__init__(self)
+    _reader: asyncio.Task[None] | None = None  # on Windows
+    _socket_loop: asyncio.AbstractEventLoop
+
+    async def open(self, deadline: float) -> None:
+        self._enter_loop()
+        if not self._is_opened:
+            await self._await_connection(deadline)
 
     def after_fork(self) -> None:
-        """Drop the socket, but leave the selector alone: the parent's event loop shares it."""
-        super()._close_socket()  # `remove_reader` would also remove it from the parent's loop
+        super().after_fork()
+        self._leave_loop()
+        self._core.after_fork()
+
+    def _leave_loop(self) -> None:
+        super()._leave_loop()
+        super()._close_socket()  # `remove_reader` would also remove it from a parent's loop
         self._core.pending.clear()
         self._retransmissions.clear()
-        self._lookup = None
-
-    def _leave_closed_loop(self) -> None:
-        """Drop the socket if its event loop was closed, as after the first `asyncio.run`."""
-        if self._socket is not None and self._loop.is_closed():
-            self.after_fork()  # a closed loop needs the same cleanup
+        self._reader = None
 
     def _open(self) -> DatagramSocket:
-        self._loop = asyncio.get_running_loop()
+        loop = self._socket_loop = asyncio.get_running_loop()
         sock = super()._open()
         sock.socket.setblocking(False)
         try:
-            self._loop.add_reader(sock.socket, _on_readable, ref(self), sock)
+            loop.add_reader(sock.socket, _on_readable, ref(self), sock)
         except NotImplementedError:  # as in the default event loop of Windows
-            self._reader = self._loop.create_task(_receive_all(ref(self), self._loop, sock))
+            self._reader = loop.create_task(_receive_all(ref(self), loop, sock))
             self._reader.add_done_callback(lambda _: sock.close())
         return sock
 
@@ -119,7 +108,7 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
             self._reader.cancel()  # its callback closes the socket
             self._reader = self._socket = None
         elif self._socket is not None:
-            self._loop.remove_reader(self._socket.socket)
+            self._socket_loop.remove_reader(self._socket.socket)
         super()._close_socket()
 
     async def call(
@@ -128,20 +117,24 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
         args: bytes,
         timeout: float | None = None,  # noqa: ASYNC109 (see `AsyncConnection.call`)
     ) -> R:
-        deadline = monotonic() + (self.timeout if timeout is None else timeout)
-        addrinfo = self._addrinfo
-        try:
-            return await self._call(procedure, args, deadline)
-        except ConnectError:  # the server has not executed the call
-            if wait := self._settings.wait_for_ready:
-                await keep_trying_async(partial(send_probe_async, self._settings), deadline)
-            await self._look_up(procedure, deadline)
-            if self._addrinfo == addrinfo and not wait:
-                raise
-        return await self._call(procedure, args, deadline)
+        self._enter_loop()
+        deadline, has_moved = monotonic() + (self.timeout if timeout is None else timeout), False
+        if self._shared_task is not None and self._settings.wait_for_ready:
+            await self._await_connection(deadline)  # a call that is sent now would be lost
+        while True:
+            addrinfo = self._addrinfo
+            try:
+                return await self._call(procedure, args, deadline)
+            except ConnectError:  # the server has not executed the call
+                if self._settings.wait_for_ready:
+                    await self._await_connection(deadline)
+                    continue
+                await self._look_up(procedure, deadline)
+                if has_moved or self._addrinfo == addrinfo:
+                    raise
+                has_moved = True
 
     async def _call(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
-        self._leave_closed_loop()
         if self._core.may_have_moved:
             await self._look_up(procedure, deadline)
         now = monotonic()
@@ -176,72 +169,31 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
 
         `procedure` can be any procedure of the server's program.
         """
-        if self._lookup is None:
-            null = null_procedure(procedure.program, procedure.version)
-            self._lookup = asyncio.create_task(self._choose_address(null))
-            self._lookup.add_done_callback(self._on_lookup_done)
-        await asyncio.wait([self._lookup], timeout=clamp_delay(deadline - monotonic()))
-
-    def _on_lookup_done(self, _lookup: asyncio.Task[None]) -> None:
-        self._lookup = None
-
-    async def _choose_address(self, null: Procedure[[], None]) -> None:
-        """Choose one of the server's addresses. Except on the first call, look them up again."""
-        address, addrinfos = self._address, self._addrinfos
-        self._addrinfos = []
-        if not addrinfos:
-            if self._sockets.can_ask_rpcbind:
-                address = await asyncio.to_thread(
-                    self._sockets.ask_rpcbind, address, self.timeout / 2
-                )
-            with suppress(ConnectError):
-                addrinfos = await resolve_async(address, self.timeout / 2)
-        if len(addrinfos) > 1:
-            attempts = [
-                partial(self._probe, null, addrinfo) for addrinfo in interleave_families(addrinfos)
-            ]
-            addrinfos = []
-            with suppress(RpcError):
-                # `id` serves as a no-op `discard`: an address needs no cleanup.
-                addrinfos = [await first_result(attempts, id)]
-        if addrinfos:
-            self._change_address(address, addrinfos[0])
-        self._core.may_have_moved = False
-
-    async def _probe(self, null: Procedure[[], None], addrinfo: AddrInfo) -> AddrInfo:
-        """Return the address if a server replies to procedure 0 there. Raises `RpcError`."""
-        _, sockaddr = addrinfo
-        _, port, *_ = sockaddr
-        address = self._address.with_endpoint(host_of(sockaddr), port)
-        settings = self._settings._replace(
-            address=address, core=ClientCore(), sockets=ClientSockets()
-        )
-        async with AsyncDatagramConnection(settings, [addrinfo]) as connection:
-            with expecting_reply(address):
-                await connection.call(null, b"", self.timeout / 2)
-        return addrinfo
+        self._core.check_open()
+        task = self._share_task(lambda: self._choose_address(procedure, monotonic() + self.timeout))
+        await asyncio.wait([task], timeout=clamp_delay(deadline - monotonic()))
 
     async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
+        self._enter_loop()
         packed = pack_arguments(procedure, self.limit, args, kwargs)
-        self._leave_closed_loop()
         if self._core.may_have_moved:
             await self._look_up(procedure, monotonic() + self.timeout)
         _, message = self._core.encode(procedure, packed)
         self._transmit_one_way(message)
 
     async def close(self) -> None:
-        self._leave_closed_loop()
+        self._enter_loop()
         self._core.closed = True
-        tasks = [task for task in (self._reader, self._lookup) if task is not None]
+        tasks = [task for task in (self._reader, self._shared_task) if task is not None]
         self._close_socket()
+        self._core.disconnect("closed by this client", server=self._address)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        self._core.disconnect("closed by this client", server=self._address)
 
     def _schedule_repeat(self, call: _DatagramCall) -> None:
         delay = min(call.retransmission.due_time, call.deadline) - monotonic()
-        call.timer = self._loop.call_later(max(delay, _MIN_DELAY), self._repeat, call)
+        call.timer = self._socket_loop.call_later(max(delay, _MIN_DELAY), self._repeat, call)
 
     def _repeat(self, call: _DatagramCall) -> None:
         """Retransmit a call, or fail it once its deadline has passed.
@@ -262,12 +214,13 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
         self._schedule_repeat(call)
 
     def __del__(self) -> None:
+        notice_fork()
         if not (self._socket is None or self._core.closed):
             close_unreferenced(self, self._address, self._close_soon)
 
     def _close_soon(self) -> None:
         """Close the socket in the loop's thread."""
-        sock, loop = self._socket, self._loop
+        sock, loop = self._socket, self._socket_loop
         if sock is None or loop.is_closed():
             self._reader = None
             super()._close_socket()
@@ -287,8 +240,8 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
             except OSError as error:
                 self._fail_calls(error)
                 if sock is self._socket:  # uvloop stops watching a socket that has an error
-                    self._loop.remove_reader(sock.socket)
-                    self._loop.add_reader(sock.socket, _on_readable, ref(self), sock)
+                    self._socket_loop.remove_reader(sock.socket)
+                    self._socket_loop.add_reader(sock.socket, _on_readable, ref(self), sock)
                 return
             self._handle_datagram(data)
 
@@ -298,15 +251,6 @@ class AsyncDatagramConnection(DatagramClient, AsyncConnection):
             self._fail_calls(received)
         else:
             self._handle_datagram(received)
-
-
-async def send_probe_async(settings: ClientSettings, deadline: float) -> None:
-    """Raise `ConnectError` unless the server replies to a probe."""
-    settings = settings.for_probe(deadline)
-    addrinfos = await resolve_async(settings.address, settings.timeout)
-    async with AsyncDatagramConnection(settings, addrinfos) as connection:
-        with expecting_reply(settings.address):
-            await connection.call(settings.probe, b"", probe_timeout(deadline))
 
 
 def _on_readable(reference: ref[AsyncDatagramConnection], sock: DatagramSocket) -> None:

@@ -242,20 +242,19 @@ class ClientProtocol(Receiver):
         with suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self._transport.close)
 
-    async def close(self) -> None:
+    def start_closing(self) -> None:
         """Send the remaining data, and close the connection once the server has received it."""
-        self._flush()
-        self._closing = True
-        self._transport.close()
-        await run_cleanup(self._wait_until_closed)
+        if not (self._closing or self.is_closed):
+            self._flush()
+            self._closing = True
+            self._transport.close()
+            timer = self._loop.call_later(_CLOSE_TIMEOUT, self._transport.abort)
+            self._closed.add_done_callback(lambda _: timer.cancel())
 
-    async def _wait_until_closed(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_CLOSE_TIMEOUT):
-                await asyncio.shield(self._closed)
-        if not self._closed.done():
-            self._transport.abort()
-            await asyncio.shield(self._closed)
+    async def close(self) -> None:
+        """Close the connection as `start_closing` does, and wait for that."""
+        self.start_closing()
+        await run_cleanup(lambda: asyncio.shield(self._closed))
 
 
 class AsyncLink(ClientProtocol, LinkBase):

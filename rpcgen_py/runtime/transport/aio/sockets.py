@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 from asyncio import FIRST_COMPLETED
-from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -18,14 +17,13 @@ from rpcgen_py.runtime.transport.connection import clamp_delay
 from rpcgen_py.runtime.transport.happy_eyeballs import ATTEMPT_DELAY, interleave_families
 from rpcgen_py.runtime.transport.sockets import (
     AF_UNIX,
-    Lookup,
-    lookup_result,
     peer_of,
     reason_of,
     reject_self_connection,
+    resolve_with,
     set_up_stream,
-    start_resolving,
 )
+from rpcgen_py.runtime.transport.waiting import AsyncWaiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
@@ -72,21 +70,7 @@ def receive_buffer(loop: asyncio.AbstractEventLoop, size: int = 1 << 16) -> memo
 
 async def resolve_async(address: Address, seconds: float) -> list[AddrInfo]:
     """Resolve an address as `sockets.resolve` does. Raises `ConnectError`."""
-    lookup = start_resolving(address)
-    if isinstance(lookup, Lookup):
-        loop = asyncio.get_running_loop()
-        done = asyncio.Event()
-
-        def wake() -> None:
-            with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(done.set)
-
-        lookup.add_done_callback(wake)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(clamp_delay(seconds)):
-                await done.wait()
-        return lookup_result(address, lookup)
-    return lookup
+    return await resolve_with(AsyncWaiter(), address, monotonic() + seconds)
 
 
 async def connect_stream(

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
-from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from rpcgen_py.forks import notice_fork
 from rpcgen_py.runtime.client_core import RESULT_OFFSET
 from rpcgen_py.runtime.errors import (
     ConnectError,
@@ -16,19 +16,14 @@ from rpcgen_py.runtime.errors import (
     RemoteSystemError,
     ReplyTimeout,
 )
-from rpcgen_py.runtime.program import null_procedure
 from rpcgen_py.runtime.transport.client_datagram import (
     RECEIVE_SIZE,
     DatagramClient,
     DatagramSocket,
-    to_datagram,
     with_tcp_hint,
 )
 from rpcgen_py.runtime.transport.client_options import (
     Retransmission,
-    expecting_reply,
-    keep_trying,
-    probe_timeout,
 )
 from rpcgen_py.runtime.transport.connection import (
     WAKE_TIMEOUT,
@@ -41,23 +36,15 @@ from rpcgen_py.runtime.transport.sockets import (
     SHORT_WAIT,
     await_events,
     reraise_signal_error,
-    resolve,
     set_receive_timeout,
 )
+from rpcgen_py.runtime.transport.waiting import run_blocking
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.client_core import PendingCall
     from rpcgen_py.runtime.program import Procedure
-    from rpcgen_py.runtime.transport.client_options import AddrInfo, ClientSettings
 
 R = TypeVar("R")
-
-
-def send_probe(settings: ClientSettings, deadline: float) -> None:
-    """Raise `ConnectError` unless the server replies to a probe."""
-    settings = settings.for_probe(deadline)
-    with expecting_reply(settings.address), DatagramConnection(settings) as connection:
-        connection.call(settings.probe, b"", probe_timeout(deadline))
 
 
 class DatagramConnection(DatagramClient, SharedConnection):
@@ -67,17 +54,16 @@ class DatagramConnection(DatagramClient, SharedConnection):
     a thread is waiting for a result.
     """
 
-    def __init__(self, settings: ClientSettings) -> None:
-        DatagramClient.__init__(self, settings, resolve(settings.address, seconds=settings.timeout))
-        if not self._addrinfos:
-            self._open()
-        SharedConnection.__init__(self)
+    def open(self, deadline: float) -> None:
+        if not self._is_opened:
+            run_blocking(self._connect(deadline))
 
     def after_fork(self) -> None:
         """Drop the parent's socket and calls."""
         self._connection_lock = ConnectionLock(self._on_interrupt)
         self._close_socket()
         self._core.disconnect("the call was made by the parent process", server=self._address)
+        self._core.after_fork()
         self._retransmissions.clear()
 
     def _on_interrupt(self) -> None:
@@ -92,51 +78,24 @@ class DatagramConnection(DatagramClient, SharedConnection):
         set_receive_timeout(sock.socket, SHORT_WAIT)
         return sock
 
-    def call(self, procedure: Procedure[..., R], args: bytes, timeout: float | None = None) -> R:
-        seconds = self.timeout if timeout is None else timeout
-        now = monotonic()
-        deadline = now + seconds
-        try:
-            return self._connection_lock.run(deadline, self._call, procedure, args, now, seconds)
-        except ConnectError:  # the server has not executed the call
-            if wait := self._settings.wait_for_ready:
-                keep_trying(partial(send_probe, self._settings), deadline)
-            has_moved = self._connection_lock.run(deadline, self._look_up, procedure, deadline)
-            if not (has_moved or wait):
-                raise
-        now = monotonic()
-        return self._connection_lock.run(deadline, self._call, procedure, args, now, deadline - now)
-
-    def _look_up(self, procedure: Procedure[..., Any], deadline: float) -> bool:
-        """Choose one of the host's addresses. Except on the first call, look them up again.
-
-        Return whether the address has changed. `procedure` can be any procedure of the server's
-        program.
-        """
-        self._core.may_have_moved = False
-        address, addrinfos = self._address, self._addrinfos
-        self._addrinfos = []
-        # Each step can use half of the remaining time, so that some is left for the call.
-        if not addrinfos:
-            address = self._sockets.ask_rpcbind(address, (deadline - monotonic()) / 2)
-            try:
-                addrinfos = resolve(address, seconds=(deadline - monotonic()) / 2)
-            except ConnectError:
-                return False
-        addrinfo: AddrInfo | None = addrinfos[0]
-        if len(addrinfos) > 1:
-            from rpcgen_py.runtime.transport.happy_eyeballs import find_responding_address
-
-            _, message = self._core.encode(
-                null_procedure(procedure.program, procedure.version), b""
-            )
-            probe = bytes(to_datagram(message))
-            probe_deadline = (monotonic() + deadline) / 2
-            addrinfo = find_responding_address(addrinfos, probe, probe_deadline, DatagramSocket)
-        return addrinfo is not None and self._change_address(address, addrinfo)
-
     def _call(self, procedure: Procedure[..., R], args: bytes, now: float, seconds: float) -> R:
-        deadline = now + seconds
+        deadline, has_moved = now + seconds, False
+        while True:
+            try:
+                return self._call_once(procedure, args, deadline)
+            except ConnectError:  # the server has not executed the call
+                if self._settings.wait_for_ready:
+                    run_blocking(self._connect(deadline))
+                    continue
+                addrinfo = self._addrinfo
+                run_blocking(self._choose_address(procedure, deadline))
+                if has_moved or self._addrinfo == addrinfo:
+                    raise
+                has_moved = True
+
+    def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
+        now = monotonic()  # this thread may have waited for its turn
+        seconds = deadline - now
         if self._core.pending or seconds <= 0 or self._core.may_have_moved:
             return self._await_result(self._start_call(procedure, args, deadline), deadline)
         # Fast path for nearly all calls: one send, one receive, one comparison.
@@ -160,7 +119,10 @@ class DatagramConnection(DatagramClient, SharedConnection):
         return self._await_result(pending, deadline)
 
     def close(self) -> None:
+        notice_fork()
         self._core.closed = True
+        if (probe := self._probe) is not None:
+            probe.close()
         sock = self._socket
         if sock is not None:
             with suppress(OSError):
@@ -168,6 +130,7 @@ class DatagramConnection(DatagramClient, SharedConnection):
         self._connection_lock.run_last(WAKE_TIMEOUT, self._disconnect)
 
     def __del__(self) -> None:
+        notice_fork()
         if not (self._socket is None or self._core.closed):
             close_unreferenced(self, self._address, self.close)
 
@@ -180,7 +143,7 @@ class DatagramConnection(DatagramClient, SharedConnection):
     ) -> PendingCall[R]:
         self._core.check_can_send(monotonic(), deadline)
         if self._core.may_have_moved:
-            self._look_up(procedure, deadline)
+            run_blocking(self._choose_address(procedure, deadline))
         if len(self._core.pending) >= self._core.max_pending:
             raise NotSentError(f"{self._core.max_pending} calls are already in progress")
         xid, message = self._core.encode(procedure, args)
@@ -189,7 +152,7 @@ class DatagramConnection(DatagramClient, SharedConnection):
 
     def _send_one_way(self, procedure: Procedure[..., Any], args: bytes, deadline: float) -> None:
         if self._core.may_have_moved:
-            self._look_up(procedure, deadline)
+            run_blocking(self._choose_address(procedure, deadline))
         _, message = self._core.encode(procedure, args)
         self._transmit_one_way(message)
 

@@ -5,17 +5,17 @@ It opens links as `Lifecycle` decides, and retries calls. A `Link` sends and rec
 
 from __future__ import annotations
 
-import socket
 import threading
-from contextlib import suppress
+from collections.abc import Coroutine
 from functools import partial
+from math import inf
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import ref
 
+from rpcgen_py.forks import notice_fork
 from rpcgen_py.runtime.client_core import MARKED_RESULT_OFFSET
 from rpcgen_py.runtime.errors import (
-    ConnectError,
     ConnectionLostError,
     NotSentError,
     ReplyTimeout,
@@ -24,12 +24,6 @@ from rpcgen_py.runtime.errors import (
 from rpcgen_py.runtime.program import GeneratedAsyncServer
 from rpcgen_py.runtime.transport.blocking.link import Link
 from rpcgen_py.runtime.transport.client_lifecycle import Lifecycle
-from rpcgen_py.runtime.transport.client_options import (
-    Backoff,
-    expecting_reply,
-    keep_trying,
-    probe_timeout,
-)
 from rpcgen_py.runtime.transport.connection import (
     INTERRUPTED,
     ConnectionLock,
@@ -38,8 +32,11 @@ from rpcgen_py.runtime.transport.connection import (
 )
 from rpcgen_py.runtime.transport.happy_eyeballs import connect_stream
 from rpcgen_py.runtime.transport.sockets import DONT_WAIT, reraise_signal_error
+from rpcgen_py.runtime.transport.waiting import run_blocking
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from rpcgen_py.runtime.client_core import PendingCall
     from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.server_core import Handler, ServerCore
@@ -67,26 +64,31 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
     _one_way_count = 0
     """Number of one-way calls sent."""
 
-    _new_socket: socket.socket | None = None
-    """The socket of the next link, during its TLS handshake."""
+    _on_connect_deadline: float | None = None
+    """While `on_connect` runs, the deadline of the call that has caused it."""
 
-    _is_running_on_connect = False
+    on_connect_errors = RpcError  # any other may come from a signal handler
 
     def __init__(self, settings: ClientSettings) -> None:
-        super().__init__(settings)
         self.reconnect_lock = threading.Lock()  # held by the thread that reconnects
-        self._connect(monotonic() + self.timeout)
+        super().__init__(settings)
+
+    def open(self, deadline: float) -> None:
+        self._connection_lock.run(deadline, self._connect_if_lost, deadline)
 
     def after_fork(self) -> None:
         self._connection_lock = ConnectionLock(self._on_interrupt)
         self.reconnect_lock = threading.Lock()
-        self._is_running_on_connect = False
-        if self._new_socket is not None:
-            self._new_socket.close()
+        self._on_connect_deadline = None
         super().after_fork()
+
+    def _resubscriber(self) -> Callable[[], object]:
+        return partial(_reconnect, ref(self)) if self.must_reconnect else super()._resubscriber()
 
     def _call(self, procedure: Procedure[..., R], args: bytes, now: float, seconds: float) -> R:
         link = self._link
+        if self._on_connect_deadline is not None:
+            seconds = min(seconds, self._on_connect_deadline - now)
         if link is None or not link.is_quiet or now - link.used_at > _CHECK_AFTER or seconds <= 0:
             deadline = now + seconds
             return self._await_result(self._start_call(procedure, args, deadline), deadline)
@@ -103,7 +105,8 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
             link = self._transmit(link, message, now + seconds, sent)
             link.used_at = monotonic()
         try:
-            data = link.receive(min(seconds, self._settings.keepalive, self.stall_timeout))
+            remaining = now + seconds - monotonic()  # this thread may have waited for its turn
+            data = link.receive(min(remaining, self._settings.keepalive, self.stall_timeout))
         except ConnectionLostError:
             if not link.unread:  # the server may have executed the call
                 raise
@@ -117,14 +120,15 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
         return self._await_result(pending, now + seconds, data)
 
     def close(self) -> None:
+        notice_fork()
         self._core.closed = True
-        if (sock := self._new_socket) is not None:
-            with suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)  # wakes the thread that connects
+        if (probe := self._probe) is not None:
+            probe.close()
         for link in self._links:
             link.close()
 
     def __del__(self) -> None:
+        notice_fork()
         if not (self._core.closed or all(link.is_closed for link in self._links)):
             close_unreferenced(self, self._settings.address, self.close)
 
@@ -135,10 +139,10 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
     def _start_call(
         self, procedure: Procedure[..., R], args: bytes, deadline: float
     ) -> PendingCall[R]:
-        core = self._core
+        core, deadline = self._core, min(deadline, self._on_connect_deadline or inf)
         core.latest_procedure = procedure
         if core.may_have_moved:
-            self._look_up(deadline)
+            run_blocking(self._follow_server(deadline))
         link = self._ensure_connected(deadline)
         if core.pending:
             link.wait_for_slot(deadline)
@@ -150,6 +154,7 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
         return pending
 
     def _send_one_way(self, procedure: Procedure[..., Any], args: bytes, deadline: float) -> None:
+        deadline = min(deadline, self._on_connect_deadline or inf)
         link = self._ensure_connected(deadline)
         _, message = self._core.encode(procedure, args)
         link = self._transmit(link, message, deadline)
@@ -174,6 +179,7 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
     ) -> R:
         """Receive until a call completes, and return its result. For `data`, see `Link.wait`."""
         core, link = self._core, self._link
+        deadline = min(deadline, self._on_connect_deadline or inf)
         if link is not None and pending.xid in core.pending:
             try:
                 link.wait(pending, deadline, self.stall_timeout, data)
@@ -212,72 +218,55 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
 
     def _ensure_connected(self, deadline: float) -> Link:
         """Return the link, or a new one if it is known to be lost. Raises `NotSentError`."""
+        self._core.check_can_send(monotonic(), deadline)
+        self._connect_if_lost(deadline)
         now, link = monotonic(), self._link
         self._core.check_can_send(now, deadline)
-        # With callbacks, `unread_bytes` could not tell later whether the server read the call.
-        if link is not None and (now - link.used_at > _CHECK_AFTER or link.callbacks is not None):
-            link.check()
-        if link is None or link.is_closed:
-            if not self._is_running_on_connect:
-                self._connect(min(deadline, now + self.timeout))
-            now, link = monotonic(), self._link
-            self._core.check_can_send(now, deadline)
-            if link is None or self._is_running_on_connect:
-                raise NotSentError("the connection has ended", server=self._settings.address)
+        if link is None or (link.is_closed and self._on_connect_deadline is not None):
+            raise NotSentError("the connection has ended", server=self._settings.address)
         link.used_at = now
         return link
 
-    def _connect(self, deadline: float) -> None:
-        """Open a link, and let `on_connect` make the first calls. Raises `ConnectError`."""
-        sock = keep_trying(self._open_socket, deadline, wait=self._settings.wait_for_ready)
+    def _connect_if_lost(self, deadline: float) -> None:
+        link = self._link
+        # With callbacks, `unread_bytes` could not tell later whether the server read the call.
+        if link is not None and (link.callbacks or monotonic() - link.used_at > _CHECK_AFTER):
+            link.check()
+        if (link is None or link.is_closed) and self._on_connect_deadline is None:
+            run_blocking(self._connect(deadline))
+
+    async def _open_socket(self, deadline: float) -> None:
         settings, on_end = self._settings, partial(_reconnect, ref(self))
+        sock = connect_stream(settings.address, deadline, settings.sockets, self._waiter)
         try:
             if settings.tls is not None:
                 from rpcgen_py.runtime.transport.blocking.tls import start_tls
 
-                self._new_socket = sock
-                sock = start_tls(sock, settings.address, settings.tls, settings.program, deadline)
+                slices = self._waiter.time_slices(deadline)
+                sock = start_tls(sock, settings.address, settings.tls, settings.program, slices)
             link = self._link = Link(settings, sock, self._connection_lock, on_end)
+            self._core.check_open()  # `close` may have missed this link
         except BaseException:
+            self._link = None
             sock.close()
             raise
-        finally:
-            self._new_socket = None
-        if self._core.closed:  # by another thread, which has missed this link
-            link.close()
-            return
         if self._programs is not None:
             link.serve(self._programs)
-        if self.on_connect is not None:
-            self._is_running_on_connect = True
-            try:
-                with self._running_on_connect(RpcError):
-                    self._connection_lock.run_nested(self.on_connect)
-            finally:
-                self._is_running_on_connect = False
 
-    def _open_socket(self, deadline: float) -> socket.socket:
-        if self._settings.sockets.can_ask_rpcbind:
-            with suppress(ConnectError):  # leave time to ask for the current address, and to retry
-                return self._connect_stream((monotonic() + deadline) / 2)
-            self._look_up(deadline)
-        return self._connect_stream(deadline)
-
-    def _connect_stream(self, deadline: float) -> socket.socket:
-        settings, address = self._settings, self._settings.address
-        if settings.wait_for_ready and not settings.sockets.has_user_socket:
-            with expecting_reply(address), StreamConnection(settings.for_probe(deadline)) as probe:
-                probe.call(settings.probe, b"", probe_timeout(deadline))
-        return connect_stream(address, deadline, settings.sockets)
-
-    def _look_up(self, deadline: float) -> None:
-        self._core.may_have_moved = False
-        settings = self._settings
-        self._move_to(settings.sockets.ask_rpcbind(settings.address, (deadline - monotonic()) / 2))
+    async def _call_on_connect(self, on_connect: Callable[[], object], deadline: float) -> None:
+        try:
+            self._on_connect_deadline = deadline
+            result = self._connection_lock.run_nested(on_connect)
+        finally:
+            self._on_connect_deadline = None
+        if isinstance(result, Coroutine):
+            result.close()
+            raise TypeError("on_connect: a coroutine function needs connect_async")
 
     def serve(self, handler: Handler, *, program: int | None = None) -> None:
         if isinstance(handler, GeneratedAsyncServer):
             raise TypeError(f"{type(handler).__name__} is for asyncio: connect by connect_async")
+        notice_fork()
         programs = self._programs_with(handler, program)
         if self._programs is None:
             self._connection_lock.run(monotonic() + self.timeout, self._serve, programs)
@@ -287,33 +276,23 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
         if self._link is not None and not self._link.is_closed:
             self._link.serve(programs)
 
-    def reconnect(self) -> None:
-        """Reconnect, unless a call has already done so. Raises `RpcError`."""
-        deadline = monotonic() + self.timeout
-        self._connection_lock.run(deadline, self._ensure_connected, deadline)
-
 
 def _reconnect(connection_ref: ref[StreamConnection]) -> None:
     """Keep trying to reconnect until it succeeds, or the connection is no longer in use."""
-    from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-
-    log = rate_limited_logger(__name__)
     while (connection := connection_ref()) is not None and connection.must_reconnect:
-        reconnect_lock = connection.reconnect_lock
-        del connection  # so that it can be garbage-collected meanwhile
-        if not reconnect_lock.acquire(blocking=False):
+        if not (lock := connection.reconnect_lock).acquire(blocking=False):
             return  # another thread is reconnecting, and checks again before it exits
         try:
-            backoff = Backoff()
+            delay = connection.reconnect_delay()
             while True:
-                sleep(backoff.next())
-                connection = connection_ref()
-                if connection is None or not connection.must_reconnect:
+                del connection  # so that it can be garbage-collected meanwhile
+                sleep(delay)
+                if (connection := connection_ref()) is None or not connection.must_reconnect:
                     break
                 try:
-                    connection.reconnect()
+                    connection.open(monotonic() + connection.timeout)
+                    break
                 except Exception as error:  # noqa: BLE001 (`on_connect` may raise anything)
-                    log.warning("%s; trying again", error)
-                del connection
+                    delay = connection.reconnect_delay(error)
         finally:
-            reconnect_lock.release()
+            lock.release()

@@ -30,6 +30,8 @@ from rpcgen_py.runtime.transport.sockets import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from rpcgen_py.runtime.address import Address
     from rpcgen_py.runtime.context import Peer
     from rpcgen_py.runtime.program import Version
@@ -42,6 +44,9 @@ _RECEIVE_SIZE: Final = 96 * 1024
 
 _MAX_SEND_SIZE: Final = 1 << 18
 """Maximum number of bytes to send at once."""
+
+_HANDSHAKE_SEND_TIMEOUT: Final = 0.5
+"""Seconds to send a message of the handshake. It fits into the buffer of a new socket."""
 
 _PEEK: Final = int(socket.MSG_PEEK)
 _send, _receive = socket.socket.send, socket.socket.recv
@@ -141,20 +146,21 @@ def start_tls(
     address: Address,
     contexts: TlsContexts,
     program: Version | None,
-    deadline: float,
+    time_slices: Iterator[float],
 ) -> socket.socket:
     """Start TLS on a client's connection to `address`, and return the socket to use from now on.
 
-    That is `sock` itself if the server has no TLS, and none is required. `deadline` is on
-    `time.monotonic`'s clock. Raises `ConnectError` after closing the socket.
+    That is `sock` itself if the server has no TLS, and none is required. It waits for as
+    long as `time_slices` last (see `Waiter`). Raises `ConnectError` after closing the socket.
     """
     steps = secure(address, contexts, program)
     try:
         message = next(steps)
+        sock.settimeout(_HANDSHAKE_SEND_TIMEOUT)
         while True:
-            set_operation_timeout(sock, deadline - monotonic())
             sock.sendall(message)
-            set_operation_timeout(sock, deadline - monotonic())
+            if not any(await_events(sock, READABLE, seconds) for seconds in time_slices):
+                raise TimeoutError  # noqa: TRY301 (the handler below closes the socket)
             message = steps.send(sock.recv(_RECEIVE_SIZE))
     except StopIteration as stop:
         sock.settimeout(None)

@@ -33,7 +33,7 @@ from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address, parse_registered_address
 from rpcgen_py.runtime.rpcbind.registration import Registration, services_of
 from rpcgen_py.runtime.transport.blocking.server import Server
-from rpcgen_py.runtime.transport.client_options import Backoff
+from rpcgen_py.runtime.transport.dialer import Backoff
 from sunrpc_calc._generated.calc import CALC_PROG
 from tests.network_namespaces import PrivateHost, command, first_line
 from tests.ports import free_ports

@@ -1,0 +1,135 @@
+"""Waits that end at a deadline, or soon after the user closes the client.
+
+Steps that both kinds of client take are written once, as coroutines that wait through a `Waiter`.
+With `AsyncWaiter`, they run in an event loop. A plain `Waiter` blocks instead, so they never yield,
+and `run_blocking` runs them without a loop. All deadlines are on `time.monotonic`'s clock.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
+
+from rpcgen_py.runtime.transport.connection import SignalSafeEvent
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+
+    from rpcgen_py.runtime.client_core import ClientCore
+
+T = TypeVar("T")
+
+_CHECK_INTERVAL: Final = 0.2
+"""Seconds between checks for a closed client. No system can wake every kind of wait."""
+
+
+def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never yields, and return its result."""
+    try:
+        steps.send(None)
+    except StopIteration as stop:
+        return cast("T", stop.value)
+    raise AssertionError("a blocking client has awaited an event loop")
+
+
+async def result_of(result: Any) -> Any:
+    """Return the result of a method that is a coroutine function only in asyncio."""
+    return await result if hasattr(result, "__await__") else result
+
+
+def start_daemon(function: Callable[[], object], name: str) -> None:
+    """Run `function` in a thread that cannot delay the program's exit, or else in this one."""
+    try:
+        threading.Thread(target=function, name=name, daemon=True).start()
+    except RuntimeError:  # there are too many threads, or the program is exiting
+        function()
+
+
+class BackgroundCall(Generic[T]):
+    """A function that cannot be interrupted, such as `getaddrinfo`. Another thread runs it."""
+
+    _result: T
+
+    def __init__(self, function: Callable[[], T]) -> None:
+        self.is_done = False
+        self._function = function
+        self._error: Exception | None = None
+        self._callbacks: list[Callable[[], object]] = []
+
+    def run(self) -> None:
+        """Call the function, and then the callbacks."""
+        try:
+            self._result = self._function()
+        except Exception as error:  # noqa: BLE001 (`result` raises it)
+            self._error = error
+        self.is_done = True
+        for callback in self._callbacks:
+            callback()
+
+    def add_done_callback(self, callback: Callable[[], object]) -> None:
+        """Call `callback` at least once, from any thread, when the function has ended."""
+        self._callbacks.append(callback)
+        if self.is_done:
+            callback()
+
+    def result(self) -> T:
+        """Return the function's result, or raise its error. Raises TimeoutError while it runs."""
+        if not self.is_done:
+            raise TimeoutError
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+
+class Waiter:
+    """The waits of a blocking client. They raise `ConnectionClosedError` once `core` is closed."""
+
+    def __init__(self, core: ClientCore | None = None) -> None:
+        self._core = core
+
+    def time_slices(self, deadline: float) -> Iterator[float]:
+        """Yield the seconds of short waits that last until `deadline`; at least one."""
+        while True:
+            if self._core is not None:
+                self._core.check_open()
+            remaining = max(deadline - monotonic(), 0)
+            yield min(remaining, _CHECK_INTERVAL)
+            if not remaining:
+                return
+
+    async def wait(self, deadline: float, call: BackgroundCall[Any] | None = None) -> None:
+        """Wait until `deadline`, or until `call` is done."""
+        done = SignalSafeEvent()
+        if call is not None:
+            call.add_done_callback(done.set)
+        any(map(done.wait, self.time_slices(deadline)))
+
+    async def run_in_thread(self, function: Callable[[], T], deadline: float) -> T:
+        """Return `function()`. Raises TimeoutError at `deadline`, and leaves it running."""
+        call = BackgroundCall(function)
+        start_daemon(call.run, "rpc-connect")
+        await self.wait(deadline, call)
+        return call.result()
+
+
+class AsyncWaiter(Waiter):
+    """The waits of an asyncio client."""
+
+    async def wait(self, deadline: float, call: BackgroundCall[Any] | None = None) -> None:
+        import asyncio
+
+        loop = asyncio.get_running_loop()
+        done = loop.create_future()
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(done.cancel)
+
+        if call is not None:
+            call.add_done_callback(wake)
+        for seconds in self.time_slices(deadline):
+            await asyncio.wait([done], timeout=seconds)
+            if done.done():
+                return
