@@ -14,7 +14,8 @@ from rpcgen_py.runtime.record_marking import RecordError, RecordParser, max_reco
 from rpcgen_py.runtime.rpcbind.locate import find
 from rpcgen_py.runtime.transport.client_options import ClientSockets
 from rpcgen_py.runtime.transport.connection import clamp_delay
-from rpcgen_py.runtime.transport.happy_eyeballs import connect_stream
+from rpcgen_py.runtime.transport.happy_eyeballs import connect_with
+from rpcgen_py.runtime.transport.waiting import Waiter, run_blocking
 from rpcgen_py.vxi11._generated import vxi11
 
 if TYPE_CHECKING:
@@ -71,7 +72,9 @@ class CoreChannel:
         # Some instruments send tiny fragments, and some never mark the last one.
         self._parser = RecordParser(max_record_for(self.limit), _MAX_FRAGMENTS)
         self._parser.is_complete_record = self._core.is_complete_record
-        self._socket = connect_stream(self.address, monotonic() + timeout, ClientSockets())
+        connecting = connect_with(Waiter(), self.address, monotonic() + timeout, ClientSockets())
+        self._socket = run_blocking(connecting)
+        self._socket.setblocking(True)
         self.local_host: str = self._socket.getsockname()[0]
 
     def call(self, procedure: Procedure[..., Any], args: bytes, timeout: float | None) -> Any:

@@ -15,13 +15,11 @@ import errno
 import socket
 import sys
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakMethod
 
 from rpcgen_py.runtime.errors import (
     ConnectError,
-    ConnectionClosedError,
     ConnectionLostError,
     NotSentError,
     RemoteSystemError,
@@ -36,6 +34,7 @@ from rpcgen_py.runtime.transport.sockets import (
     reraise_signal_error,
     resolve_with,
 )
+from rpcgen_py.runtime.transport.waiting import result_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,7 +78,6 @@ class DatagramClient(Dialer):
     def __init__(self, settings: ClientSettings) -> None:
         settings.core.on_call = WeakMethod(self._reject_call)
         self._sockets = settings.sockets
-        self._retransmit_after = settings.retransmit_after
         self._addrinfos: list[AddrInfo] = []
         self._retransmissions: dict[int, Retransmission] = {}
         super().__init__(settings)
@@ -108,21 +106,42 @@ class DatagramClient(Dialer):
         `procedure` can be any procedure of the server's program.
         """
         addrinfos, self._addrinfos = self._addrinfos, []
-        with suppress(ConnectError, TimeoutError):  # keep the old address
+        with suppress(ConnectError):  # keep the old address
             if not addrinfos:
                 await self._ask_rpcbind(deadline)
                 addrinfos = await resolve_with(self._waiter, self._address, halfway_to(deadline))
             addrinfo: AddrInfo | None = addrinfos[0]
             if len(addrinfos) > 1:
                 null = null_procedure(procedure.program, procedure.version)
-                call, deadline = self._core.encode(null, b"")[1][MARK_SIZE:], halfway_to(deadline)
-                search = partial(
-                    find_responding_address, addrinfos, call, deadline, DatagramSocket, self._waiter
+                call = self._core.encode(null, b"")[1][MARK_SIZE:]
+                addrinfo = await find_responding_address(
+                    self._waiter, addrinfos, call, halfway_to(deadline), DatagramSocket
                 )
-                addrinfo = await self._waiter.run_in_thread(search, deadline)
             if addrinfo is not None:
                 self._change_address(addrinfo)
         self._core.may_have_moved = False
+
+    async def _look_up(self, procedure: Procedure[..., Any], deadline: float) -> None:
+        """Choose an address for a call. In asyncio, the calls share one attempt."""
+        await self._choose_address(procedure, deadline)
+
+    async def _call_again(
+        self,
+        call: Callable[[], Any],
+        error: ConnectError,
+        procedure: Procedure[..., Any],
+        deadline: float,
+    ) -> Any:
+        """Repeat a call that found the port closed, if the client waits or the server has moved."""
+        while self._settings.wait_for_ready:
+            await self._await_connection(deadline)
+            with suppress(ConnectError):
+                return await result_of(call())
+        addrinfo = self._addrinfo
+        await self._look_up(procedure, deadline)
+        if self._addrinfo == addrinfo:
+            raise error
+        return await result_of(call())
 
     def _change_address(self, addrinfo: AddrInfo) -> None:
         """Set the server's address. If it is new, calls fail, as two servers could execute them."""
@@ -154,8 +173,7 @@ class DatagramClient(Dialer):
     def _transmit(self, message: bytes) -> None:
         """Send a call once. Raises `NotSentError`."""
         datagram = to_datagram(message, self._settings.max_datagram)
-        if self._core.closed:
-            raise ConnectionClosedError("closed by this client", server=self._address)
+        self._core.check_open()
         for attempt in range(3):
             sock = self._socket or self._open()
             try:

@@ -21,15 +21,25 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 from weakref import WeakMethod
 
 from rpcgen_py.runtime.errors import ConnectError
-from rpcgen_py.runtime.transport.dialer import NO_REPLY_ERRORS, Backoff, Dialer, OnConnectError
+from rpcgen_py.runtime.transport.dialer import (
+    NO_REPLY_ERRORS,
+    Backoff,
+    Dialer,
+    OnConnectError,
+    start_tls,
+)
+from rpcgen_py.runtime.transport.happy_eyeballs import connect_with
+from rpcgen_py.runtime.transport.sockets import reason_of
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable
 
     from rpcgen_py.runtime.address import Address
     from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.record_marking import RecordParser
     from rpcgen_py.runtime.server_core import Handler, ServerCore
+    from rpcgen_py.runtime.tls.session import TlsSession
     from rpcgen_py.runtime.transport.client_options import ClientSettings
 
 LARGE_TRANSFER: Final = 4096
@@ -235,6 +245,24 @@ class Lifecycle(Dialer, Generic[L]):
         programs = self._programs or make_server_core(self._settings.hooks, limit=self.limit)
         programs.add(handler, program, replace_old=True)
         return programs
+
+    async def _open_socket(self, deadline: float) -> None:
+        settings, waiter, session = self._settings, self._waiter, None
+        address, tls = settings.address, settings.tls
+        sock = await connect_with(waiter, address, deadline, settings.sockets)
+        try:
+            if tls is not None:
+                session = await start_tls(waiter, sock, address, tls, settings.program, deadline)
+            await self._open_link(sock, session)
+        except BaseException as error:
+            sock.close()
+            if isinstance(error, OSError) and error.errno:
+                raise ConnectError(reason_of(error), server=address) from error
+            raise
+
+    @abstractmethod
+    async def _open_link(self, sock: socket.socket, session: TlsSession | None) -> None:
+        """Make a connected, non-blocking socket the current link."""
 
     @abstractmethod
     async def _call_on_connect(self, on_connect: Callable[[], object], deadline: float) -> None:

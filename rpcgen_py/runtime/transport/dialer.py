@@ -13,6 +13,7 @@ import os
 from abc import ABC, abstractmethod
 from contextlib import contextmanager, suppress
 from functools import partial
+from selectors import EVENT_READ, EVENT_WRITE
 from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
@@ -27,12 +28,16 @@ from rpcgen_py.runtime.errors import (
     TlsError,
 )
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
+from rpcgen_py.runtime.transport.sockets import reraise_signal_error
 from rpcgen_py.runtime.transport.waiting import Waiter, result_of
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Awaitable, Callable, Iterator
 
     from rpcgen_py.runtime.address import Address
+    from rpcgen_py.runtime.program import Version
+    from rpcgen_py.runtime.tls.session import TlsContexts, TlsSession
     from rpcgen_py.runtime.transport.client_options import ClientSettings
 
 R = TypeVar("R")
@@ -110,6 +115,39 @@ def expecting_reply(server: object) -> Iterator[None]:
         pass
 
 
+async def start_tls(
+    waiter: Waiter,
+    sock: socket.socket,
+    address: Address,
+    contexts: TlsContexts,
+    program: Version | None,
+    deadline: float,
+) -> TlsSession | None:
+    """Run a client's handshake over a non-blocking socket. Raises `ConnectError`.
+
+    Return None if the server has no TLS, and none is required.
+    """
+    from rpcgen_py.runtime.tls.session import TlsAlertError, secure, tls_error
+
+    steps = secure(address, contexts, program)
+    try:
+        unsent = next(steps)
+        for seconds in waiter.time_slices(deadline):
+            if await waiter.select([sock], EVENT_WRITE if unsent else EVENT_READ, seconds):
+                unsent = unsent[sock.send(unsent) :] if unsent else steps.send(sock.recv(1 << 16))
+    except StopIteration as stop:
+        session: TlsSession | None = stop.value
+        return session
+    except TlsAlertError as error:
+        with suppress(OSError):
+            sock.send(error.alert)
+        raise tls_error(address, error) from error
+    except OSError as error:
+        reraise_signal_error(error)
+        raise tls_error(address, error) from error
+    raise tls_error(address, timeout := TimeoutError()) from timeout
+
+
 def halfway_to(deadline: float) -> float:
     """Return the deadline of a step that may fail: it leaves half of the time to those after it."""
     now = monotonic()
@@ -153,6 +191,10 @@ class Dialer(ABC):
         """Use the new address that rpcbind has reported."""
         self._settings = self._settings._replace(address=address)
 
+    async def _await_connection(self, deadline: float) -> None:
+        """Connect for a call. In asyncio, the calls share one attempt."""
+        await self._connect(deadline)
+
     async def _connect(self, deadline: float) -> None:
         """Take all steps. Raises `ConnectError`, and `ConnectionClosedError`."""
         if self._settings.wait_for_ready:
@@ -181,7 +223,8 @@ class Dialer(ABC):
     async def _probe_and_open(self, deadline: float) -> None:
         settings = self._settings
         if settings.wait_for_ready and not settings.sockets.has_user_socket:
-            probe = self._probe = type(self)(settings.for_probe(deadline))
+            probe: Any = type(self)(settings.for_probe(deadline))
+            self._probe = probe
             try:
                 self._core.check_open()  # `close` may have missed this probe
                 with expecting_reply(settings.address):

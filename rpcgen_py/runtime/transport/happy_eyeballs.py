@@ -13,13 +13,13 @@ from __future__ import annotations
 import errno
 import os
 import socket
-from contextlib import ExitStack, closing, nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from itertools import zip_longest
+from selectors import EVENT_READ, EVENT_WRITE
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.runtime.errors import ConnectError
-from rpcgen_py.runtime.transport.client_options import closing_on_error
 from rpcgen_py.runtime.transport.sockets import (
     AF_UNIX,
     reason_of,
@@ -28,14 +28,13 @@ from rpcgen_py.runtime.transport.sockets import (
     resolve_with,
     set_up_stream,
 )
-from rpcgen_py.runtime.transport.waiting import Waiter, run_blocking
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from selectors import BaseSelector
+    from collections.abc import Callable
 
     from rpcgen_py.runtime.address import Address
     from rpcgen_py.runtime.transport.client_options import AddrInfo, ClientSockets, SocketAddress
+    from rpcgen_py.runtime.transport.waiting import Waiter
 
 ATTEMPT_DELAY: Final = 0.25
 """Seconds until the next address is tried, as RFC 8305 §8 recommends."""
@@ -57,61 +56,57 @@ def interleave_families(addrinfos: list[AddrInfo]) -> list[AddrInfo]:
     return [addrinfo for group in groups for addrinfo in group if addrinfo]
 
 
-def connect_stream(
-    address: Address, deadline: float, sockets: ClientSockets, waiter: Waiter | None = None
+async def connect_with(
+    waiter: Waiter, address: Address, deadline: float, sockets: ClientSockets
 ) -> socket.socket:
-    """Return a connected socket in blocking mode, with Nagle's algorithm disabled.
+    """Return a connected socket in non-blocking mode, with Nagle's algorithm disabled.
 
-    `deadline` is on `time.monotonic`'s clock. If the host has several addresses, use the first that
-    responds. Raises `ConnectError` with the last error.
+    If the host has several addresses, use the first that responds. Raises `ConnectError` with the
+    last error.
     """
     if (sock := sockets.take_user_socket()) is None:
-        waiter = waiter or Waiter()
-        addrinfos = run_blocking(resolve_with(waiter, address, deadline))
+        addrinfos = await resolve_with(waiter, address, deadline)
         try:
-            sock = _connect_first(addrinfos, waiter.time_slices(deadline), sockets)
+            sock = await _connect_first(waiter, interleave_families(addrinfos), deadline, sockets)
         except OSError as error:
             reraise_signal_error(error)  # and our own errors, which have no `errno` either
             raise ConnectError(reason_of(error), server=address) from error
-    sock.setblocking(True)
+    sock.setblocking(False)
     set_up_stream(sock)
     return sock
 
 
-def _connect_first(
-    addrinfos: list[AddrInfo], time_slices: Iterator[float], sockets: ClientSockets
+async def _connect_first(
+    waiter: Waiter, untried: list[AddrInfo], deadline: float, sockets: ClientSockets
 ) -> socket.socket:
     """Return a connection to the first address that accepts one, or raise the last OSError."""
-    from selectors import EVENT_WRITE, DefaultSelector
-
-    untried = interleave_families(addrinfos)
+    attempts: list[socket.socket] = []
     next_attempt_at = monotonic()
-    with DefaultSelector() as selector:
-        try:
-            for seconds in time_slices:
-                now = monotonic()
-                try:
-                    if untried and now >= next_attempt_at:
-                        addrinfo = untried.pop(0)
-                        selector.register(_start_connecting(*addrinfo, sockets), EVENT_WRITE)
-                        next_attempt_at = now + ATTEMPT_DELAY
-                    until_next = next_attempt_at - now if untried else seconds
-                    for key, _ in selector.select(min(seconds, until_next)):
-                        selector.unregister(key.fileobj)
-                        return _finish_connecting(cast("socket.socket", key.fileobj))
-                except BlockingIOError:  # a Unix socket's backlog is full
-                    untried.append(addrinfo)
-                    next_attempt_at = now + _BACKLOG_RETRY_DELAY
-                except OSError as error:
-                    if not (untried or selector.get_map()):
-                        raise
-                    if not isinstance(error, ConnectError):
-                        reraise_signal_error(error)
-                    next_attempt_at = now  # try the next address at once
-            raise TimeoutError(errno.ETIMEDOUT, "timed out")
-        finally:
-            for key in list(selector.get_map().values()):
-                cast("socket.socket", key.fileobj).close()
+    try:
+        for seconds in waiter.time_slices(deadline):
+            now = monotonic()
+            try:
+                if untried and now >= next_attempt_at:
+                    addrinfo = untried.pop(0)
+                    attempts.append(_start_connecting(*addrinfo, sockets))
+                    next_attempt_at = now + ATTEMPT_DELAY
+                until_next = next_attempt_at - now if untried else seconds
+                for sock in await waiter.select(attempts, EVENT_WRITE, min(seconds, until_next)):
+                    attempts.remove(sock)
+                    return _finish_connecting(sock)
+            except BlockingIOError:  # a Unix socket's backlog is full
+                untried.append(addrinfo)
+                next_attempt_at = now + _BACKLOG_RETRY_DELAY
+            except OSError as error:
+                if not (untried or attempts):
+                    raise
+                if not isinstance(error, ConnectError):
+                    reraise_signal_error(error)
+                next_attempt_at = now  # try the next address at once
+        raise TimeoutError(errno.ETIMEDOUT, "timed out")
+    finally:
+        for sock in attempts:
+            sock.close()
 
 
 def _start_connecting(
@@ -119,10 +114,15 @@ def _start_connecting(
 ) -> socket.socket:
     """Start to connect a socket. Raises OSError, and `ConnectError` if there is no source port."""
     for sock in sockets.candidates(family, socket.SOCK_STREAM):
-        with closing_on_error(sock):
+        try:
             sock.setblocking(False)
             with nullcontext() if family == AF_UNIX else suppress(BlockingIOError):
                 sock.connect(sockaddr)
+        except BaseException as error:  # an interrupt must not leave the socket open
+            sock.close()
+            if not (isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL):
+                raise
+        else:
             return sock
     raise AssertionError("`candidates` never ends")
 
@@ -139,60 +139,46 @@ def _finish_connecting(sock: socket.socket) -> socket.socket:
     return sock
 
 
-def find_responding_address(
+async def find_responding_address(
+    waiter: Waiter,
     addrinfos: list[AddrInfo],
     call: bytes,
     deadline: float,
     wrap_socket: Callable[[socket.socket, SocketAddress], Any],
-    waiter: Waiter,
 ) -> AddrInfo | None:
     """Return the first address where a UDP server replies to `call`, a call of procedure 0.
 
     Return None if there is no reply before `deadline`. The call is retransmitted with backoff.
     `wrap_socket` creates the `DatagramSocket` for a socket and the address to call.
     """
-    from selectors import EVENT_READ, DefaultSelector
-
-    with ExitStack() as stack, DefaultSelector() as selector:
+    candidates: dict[socket.socket, tuple[Any, AddrInfo]] = {}
+    with ExitStack() as stack:
         for family, sockaddr in interleave_families(addrinfos):
             with suppress(OSError):  # there is no route to this address
-                sock = wrap_socket(socket.socket(family, socket.SOCK_DGRAM), sockaddr)
-                stack.enter_context(closing(sock))
-                sock.socket.setblocking(False)
-                selector.register(sock.socket, EVENT_READ, (sock, (family, sockaddr)))
-        pause = ATTEMPT_DELAY
-        while selector.get_map() and monotonic() < deadline:
-            for key in list(selector.get_map().values()):
-                if key.fileobj not in selector.get_map():  # `_await_reply` removes failed sockets
-                    continue
-                sock, _ = key.data
-                try:
-                    sock.send(call)
-                except OSError as error:
-                    reraise_signal_error(error)
-                    selector.unregister(key.fileobj)
-                    continue
-                time_slices = waiter.time_slices(min(monotonic() + pause, deadline))
-                if (addrinfo := _await_reply(selector, call[:4], time_slices)) is not None:
-                    return addrinfo
-            pause *= 2
-    return None
-
-
-def _await_reply(
-    selector: BaseSelector, xid: bytes, time_slices: Iterator[float]
-) -> AddrInfo | None:
-    """Return the address that replies first, or None after an error or a timeout."""
-    for seconds in time_slices:
-        for key, _ in selector.select(seconds):
-            sock, addrinfo = key.data
+                sock = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
+                sock.setblocking(False)
+                candidates[sock] = wrap_socket(sock, sockaddr), (family, sockaddr)
+        untried, pause, next_attempt_at = list(candidates), ATTEMPT_DELAY, monotonic()
+        for seconds in waiter.time_slices(deadline):
+            if not candidates:
+                break
+            now = monotonic()
             try:
-                if sock.recv(_RECEIVE_SIZE).startswith(xid):
-                    return cast("AddrInfo", addrinfo)
+                if now >= next_attempt_at:
+                    untried = [other for other in untried if other in candidates]
+                    if not untried:
+                        untried, pause = list(candidates), 2 * pause
+                    sock, next_attempt_at = untried.pop(0), now + pause
+                    candidates[sock][0].send(call)
+                until_next = next_attempt_at - now
+                for sock in await waiter.select(candidates, EVENT_READ, min(seconds, until_next)):
+                    wrapped, addrinfo = candidates[sock]
+                    if wrapped.recv(_RECEIVE_SIZE).startswith(call[:4]):  # the xid
+                        return addrinfo
             except BlockingIOError:
-                continue
+                pass
             except OSError as error:
                 reraise_signal_error(error)
-                selector.unregister(key.fileobj)
-                return None
+                del candidates[sock]
+                next_attempt_at = now
     return None

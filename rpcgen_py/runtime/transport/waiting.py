@@ -7,15 +7,17 @@ and `run_blocking` runs them without a loop. All deadlines are on `time.monotoni
 
 from __future__ import annotations
 
+import selectors
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 from rpcgen_py.runtime.transport.connection import SignalSafeEvent
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
+    from collections.abc import Callable, Collection, Coroutine, Iterator
+    from socket import socket
 
     from rpcgen_py.runtime.client_core import ClientCore
 
@@ -106,6 +108,13 @@ class Waiter:
             call.add_done_callback(done.set)
         any(map(done.wait, self.time_slices(deadline)))
 
+    async def select(self, socks: Collection[socket], event: int, seconds: float) -> list[socket]:
+        """Wait at most `seconds` until sockets are ready for `event`, and return those that are.
+
+        `event` is EVENT_READ or EVENT_WRITE. A socket with an error is ready, too.
+        """
+        return _select(socks, event, seconds)
+
     async def run_in_thread(self, function: Callable[[], T], deadline: float) -> T:
         """Return `function()`. Raises TimeoutError at `deadline`, and leaves it running."""
         call = BackgroundCall(function)
@@ -133,3 +142,29 @@ class AsyncWaiter(Waiter):
             await asyncio.wait([done], timeout=seconds)
             if done.done():
                 return
+
+    async def select(self, socks: Collection[socket], event: int, seconds: float) -> list[socket]:
+        import asyncio
+
+        if (ready := _select(socks, event, 0)) or seconds <= 0:
+            return ready
+        loop = asyncio.get_running_loop()
+        done, is_read = loop.create_future(), event == selectors.EVENT_READ
+        try:
+            with ExitStack() as stack:
+                for descriptor in [sock.fileno() for sock in socks]:
+                    (loop.add_reader if is_read else loop.add_writer)(descriptor, done.cancel)
+                    stack.callback(
+                        loop.remove_reader if is_read else loop.remove_writer, descriptor
+                    )
+                await asyncio.wait([done], timeout=seconds)
+        except NotImplementedError:  # as in the default event loop of Windows
+            return await asyncio.to_thread(_select, list(socks), event, seconds)
+        return _select(socks, event, 0)
+
+
+def _select(socks: Collection[socket], event: int, seconds: float) -> list[socket]:
+    with selectors.DefaultSelector() as selector:
+        for sock in socks:
+            selector.register(sock, event, sock)
+        return [key.data for key, _ in selector.select(seconds)]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 from weakref import ref
 
 from msgspec import Struct
@@ -118,21 +119,14 @@ class AsyncDatagramConnection(DatagramClient, AsyncDialer):
         timeout: float | None = None,  # noqa: ASYNC109 (see `AsyncConnection.call`)
     ) -> R:
         self._enter_loop()
-        deadline, has_moved = monotonic() + (self.timeout if timeout is None else timeout), False
+        deadline = monotonic() + (self.timeout if timeout is None else timeout)
         if self._shared_task is not None and self._settings.wait_for_ready:
             await self._await_connection(deadline)  # a call that is sent now would be lost
-        while True:
-            addrinfo = self._addrinfo
-            try:
-                return await self._call(procedure, args, deadline)
-            except ConnectError:  # the server has not executed the call
-                if self._settings.wait_for_ready:
-                    await self._await_connection(deadline)
-                    continue
-                await self._look_up(procedure, deadline)
-                if has_moved or self._addrinfo == addrinfo:
-                    raise
-                has_moved = True
+        try:
+            return await self._call(procedure, args, deadline)
+        except ConnectError as error:  # the server has not executed the call
+            call = partial(self._call, procedure, args, deadline)
+            return cast("R", await self._call_again(call, error, procedure, deadline))
 
     async def _call(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
         if self._core.may_have_moved:
@@ -140,7 +134,7 @@ class AsyncDatagramConnection(DatagramClient, AsyncDialer):
         now = monotonic()
         self._core.check_can_send(now, deadline)
         pending = self._core.start_call(procedure, args, deadline)
-        retransmission = Retransmission(now, self._retransmit_after)
+        retransmission = Retransmission(now, self._settings.retransmit_after)
         call = _DatagramCall(
             pending, asyncio.get_running_loop().create_future(), deadline, retransmission
         )
@@ -160,15 +154,11 @@ class AsyncDatagramConnection(DatagramClient, AsyncDialer):
             raise
         finally:
             self._core.forget(pending)
-            del self._retransmissions[pending.xid]
+            self._retransmissions.pop(pending.xid, None)
             if call.timer is not None:
                 call.timer.cancel()
 
     async def _look_up(self, procedure: Procedure[..., Any], deadline: float) -> None:
-        """Look up the server's address, or wait until another call has done so.
-
-        `procedure` can be any procedure of the server's program.
-        """
         self._core.check_open()
         task = self._share_task(lambda: self._choose_address(procedure, monotonic() + self.timeout))
         await asyncio.wait([task], timeout=clamp_delay(deadline - monotonic()))

@@ -16,22 +16,22 @@ from rpcgen_py.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError, NotSentError, ReplyTimeout
 from rpcgen_py.runtime.transport.aio.dialer import AsyncDialer
 from rpcgen_py.runtime.transport.aio.link import AsyncLink
-from rpcgen_py.runtime.transport.aio.sockets import connect_stream
-from rpcgen_py.runtime.transport.aio.tls import open_stream
+from rpcgen_py.runtime.transport.aio.tls import attach_protocol
 from rpcgen_py.runtime.transport.client_lifecycle import Lifecycle
 from rpcgen_py.runtime.transport.connection import (
     clamp_delay,
     close_unreferenced,
     pack_arguments,
 )
-from rpcgen_py.runtime.transport.sockets import reason_of
 from rpcgen_py.runtime.transport.waiting import result_of
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable
 
     from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.server_core import Handler
+    from rpcgen_py.runtime.tls.session import TlsSession
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -142,9 +142,14 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
 
     async def open(self, deadline: float) -> None:
         self._enter_loop()
-        task = self._shared_task
-        if (self._link is None) if task is None else (_on_connect_task.get() is not task):
+        if self._must_connect:
             await self._await_connection(deadline)
+
+    @property
+    def _must_connect(self) -> bool:
+        """True if a call has to wait for a link. The calls of `on_connect` never do."""
+        task = self._shared_task
+        return self._link is None if task is None else _on_connect_task.get() is not task
 
     async def _wait_until_ready(self, deadline: float) -> AsyncLink:
         """Return a link that can send one more call.
@@ -157,17 +162,15 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
             if self._core.may_have_moved:
                 await self._follow_server(deadline)
             link, address = self._link, self._settings.address
-            if self._shared_task is not None and _on_connect_task.get() is not self._shared_task:
-                await self._await_connection(deadline)
-            elif link is None:
-                if self._shared_task is not None:
-                    raise NotSentError("the connection has ended", server=address)
+            if self._must_connect:
                 if lost_connections == _MAX_LOST_CONNECTIONS:
                     raise ConnectError(
                         f"{address}: every new connection is lost at once: {self._end_reason}"
                     )
                 await self._await_connection(deadline)
                 lost_connections += self._link is None
+            elif link is None:
+                raise NotSentError("the connection has ended", server=address)
             elif link.free_slots() > 0:
                 return link
             else:
@@ -196,17 +199,9 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
         if self.must_reconnect:
             self._start_connecting()
 
-    async def _open_socket(self, deadline: float) -> None:
-        settings, address = self._settings, self._settings.address
-        sock = await connect_stream(address, deadline, settings.sockets)
-        link = AsyncLink(settings, sock, self._programs, _weak_callback(self._on_link_end))
-        try:
-            await open_stream(sock, link, address, settings.tls, deadline, settings.program)
-        except BaseException as error:
-            sock.close()
-            if isinstance(error, OSError) and not isinstance(error, ConnectError):
-                raise ConnectError(reason_of(error), server=address) from error
-            raise
+    async def _open_link(self, sock: socket.socket, session: TlsSession | None) -> None:
+        link = AsyncLink(self._settings, sock, self._programs, _weak_callback(self._on_link_end))
+        await attach_protocol(sock, link, session)
         self._link = link
         link.serve(self._programs)  # the user may have called `serve` meanwhile
         await link.register_loop_cleanup()

@@ -8,18 +8,14 @@ connection.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from rpcgen_py.runtime.tls.session import (
     Admitted,
     TlsAlertError,
     peer_with_tls,
-    secure,
-    tls_error,
 )
 from rpcgen_py.runtime.transport.aio.sockets import (
     Receiver,
@@ -27,7 +23,8 @@ from rpcgen_py.runtime.transport.aio.sockets import (
     receive_buffer,
     transport_peer,
 )
-from rpcgen_py.runtime.transport.connection import clamp_delay
+from rpcgen_py.runtime.transport.dialer import start_tls
+from rpcgen_py.runtime.transport.waiting import AsyncWaiter
 
 if TYPE_CHECKING:
     import socket
@@ -155,32 +152,14 @@ async def open_stream(
     """
     session = None
     if contexts is not None:
-        try:
-            async with asyncio.timeout(clamp_delay(deadline - monotonic())):
-                session = await _start_tls(sock, address, contexts, program)
-        except (TlsAlertError, OSError) as error:  # including TimeoutError
-            raise tls_error(address, error) from error
-    receiver = protocol if session is None else TlsStream(session, protocol)
+        session = await start_tls(AsyncWaiter(), sock, address, contexts, program, deadline)
+    await attach_protocol(sock, protocol, session)
+
+
+async def attach_protocol(sock: socket.socket, protocol: Receiver, tls: TlsSession | None) -> None:
+    """Let `protocol` use a connected socket, through `tls` unless that is None."""
+    receiver = protocol if tls is None else TlsStream(tls, protocol)
     await asyncio.get_running_loop().create_connection(lambda: receiver, sock=sock)
-
-
-async def _start_tls(
-    sock: socket.socket, address: Address, contexts: TlsContexts, program: Version | None
-) -> TlsSession | None:
-    loop = asyncio.get_running_loop()
-    steps = secure(address, contexts, program)
-    try:
-        message = next(steps)
-        while True:
-            await loop.sock_sendall(sock, message)
-            message = steps.send(await loop.sock_recv(sock, _RECEIVE_SIZE))
-    except StopIteration as stop:
-        session: TlsSession | None = stop.value
-        return session
-    except TlsAlertError as failure:
-        with contextlib.suppress(OSError):
-            await loop.sock_sendall(sock, failure.alert)
-        raise
 
 
 class AsyncPendingHandshake(asyncio.BufferedProtocol):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
+from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from rpcgen_py.forks import notice_fork
 from rpcgen_py.runtime.client_core import RESULT_OFFSET
@@ -79,19 +80,12 @@ class DatagramConnection(DatagramClient, SharedConnection):
         return sock
 
     def _call(self, procedure: Procedure[..., R], args: bytes, now: float, seconds: float) -> R:
-        deadline, has_moved = now + seconds, False
-        while True:
-            try:
-                return self._call_once(procedure, args, deadline)
-            except ConnectError:  # the server has not executed the call
-                if self._settings.wait_for_ready:
-                    run_blocking(self._connect(deadline))
-                    continue
-                addrinfo = self._addrinfo
-                run_blocking(self._choose_address(procedure, deadline))
-                if has_moved or self._addrinfo == addrinfo:
-                    raise
-                has_moved = True
+        deadline = now + seconds
+        try:
+            return self._call_once(procedure, args, deadline)
+        except ConnectError as error:  # the server has not executed the call
+            call = partial(self._call_once, procedure, args, deadline)
+            return cast("R", run_blocking(self._call_again(call, error, procedure, deadline)))
 
     def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
         now = monotonic()  # this thread may have waited for its turn
@@ -103,7 +97,7 @@ class DatagramConnection(DatagramClient, SharedConnection):
         self._transmit(message)
         data = problem = None
         try:
-            data = self._receive_within(min(seconds, self._retransmit_after))
+            data = self._receive_within(min(seconds, self._settings.retransmit_after))
             if self._core.is_reply_datagram(data, xid):
                 return self._core.unpack(procedure, data, RESULT_OFFSET, len(data))
         except BlockingIOError:
@@ -162,7 +156,7 @@ class DatagramConnection(DatagramClient, SharedConnection):
         """Register a call that was sent `now`, so that its reply is accepted."""
         pending = self._core.expect_reply(xid, procedure, message, deadline)
         pending.sent = True
-        self._retransmissions[xid] = Retransmission(now, self._retransmit_after)
+        self._retransmissions[xid] = Retransmission(now, self._settings.retransmit_after)
         return pending
 
     def _await_result(self, pending: PendingCall[R], deadline: float) -> R:

@@ -30,16 +30,17 @@ from rpcgen_py.runtime.transport.connection import (
     SharedConnection,
     close_unreferenced,
 )
-from rpcgen_py.runtime.transport.happy_eyeballs import connect_stream
 from rpcgen_py.runtime.transport.sockets import DONT_WAIT, reraise_signal_error
 from rpcgen_py.runtime.transport.waiting import run_blocking
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable
 
     from rpcgen_py.runtime.client_core import PendingCall
     from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.server_core import Handler, ServerCore
+    from rpcgen_py.runtime.tls.session import TlsSession
     from rpcgen_py.runtime.transport.client_options import ClientSettings
 
 R = TypeVar("R")
@@ -235,21 +236,17 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
         if (link is None or link.is_closed) and self._on_connect_deadline is None:
             run_blocking(self._connect(deadline))
 
-    async def _open_socket(self, deadline: float) -> None:
-        settings, on_end = self._settings, partial(_reconnect, ref(self))
-        sock = connect_stream(settings.address, deadline, settings.sockets, self._waiter)
-        try:
-            if settings.tls is not None:
-                from rpcgen_py.runtime.transport.blocking.tls import start_tls
+    async def _open_link(self, sock: socket.socket, session: TlsSession | None) -> None:
+        sock.setblocking(True)
+        if session is not None:
+            from rpcgen_py.runtime.transport.blocking.tls import TlsSocket
 
-                slices = self._waiter.time_slices(deadline)
-                sock = start_tls(sock, settings.address, settings.tls, settings.program, slices)
-            link = self._link = Link(settings, sock, self._connection_lock, on_end)
-            self._core.check_open()  # `close` may have missed this link
-        except BaseException:
-            self._link = None
-            sock.close()
-            raise
+            sock = TlsSocket(sock, session)
+        on_end = partial(_reconnect, ref(self))
+        link = self._link = Link(self._settings, sock, self._connection_lock, on_end)
+        if self._core.closed:  # by another thread, which has missed this link
+            link.close()
+            self._core.check_open()
         if self._programs is not None:
             link.serve(self._programs)
 

@@ -1,6 +1,6 @@
 """TLS over plain sockets, for blocking clients and threaded servers.
 
-`start_tls` runs the handshake for a client, and `ThreadedPendingHandshake` for a server.
+`dialer.start_tls` runs the handshake for a client, and `ThreadedPendingHandshake` for a server.
 """
 
 from __future__ import annotations
@@ -18,9 +18,7 @@ from rpcgen_py.runtime.tls.session import (
     Admitted,
     TlsAlertError,
     peer_with_tls,
-    secure,
     start_server_tls,
-    tls_error,
 )
 from rpcgen_py.runtime.transport.sockets import (
     DONT_WAIT,
@@ -30,11 +28,7 @@ from rpcgen_py.runtime.transport.sockets import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from rpcgen_py.runtime.address import Address
     from rpcgen_py.runtime.context import Peer
-    from rpcgen_py.runtime.program import Version
     from rpcgen_py.runtime.tls.session import TlsContexts, TlsSession
 
 log = rate_limited_logger(__name__)
@@ -44,9 +38,6 @@ _RECEIVE_SIZE: Final = 96 * 1024
 
 _MAX_SEND_SIZE: Final = 1 << 18
 """Maximum number of bytes to send at once."""
-
-_HANDSHAKE_SEND_TIMEOUT: Final = 0.5
-"""Seconds to send a message of the handshake. It fits into the buffer of a new socket."""
 
 _PEEK: Final = int(socket.MSG_PEEK)
 _send, _receive = socket.socket.send, socket.socket.recv
@@ -139,41 +130,6 @@ class TlsSocket(socket.socket):
                 if not self._unsent:
                     _send(self, self._session.close(), DONT_WAIT)
             self._session_lock.release()
-
-
-def start_tls(
-    sock: socket.socket,
-    address: Address,
-    contexts: TlsContexts,
-    program: Version | None,
-    time_slices: Iterator[float],
-) -> socket.socket:
-    """Start TLS on a client's connection to `address`, and return the socket to use from now on.
-
-    That is `sock` itself if the server has no TLS, and none is required. It waits for as
-    long as `time_slices` last (see `Waiter`). Raises `ConnectError` after closing the socket.
-    """
-    steps = secure(address, contexts, program)
-    try:
-        message = next(steps)
-        sock.settimeout(_HANDSHAKE_SEND_TIMEOUT)
-        while True:
-            sock.sendall(message)
-            if not any(await_events(sock, READABLE, seconds) for seconds in time_slices):
-                raise TimeoutError  # noqa: TRY301 (the handler below closes the socket)
-            message = steps.send(sock.recv(_RECEIVE_SIZE))
-    except StopIteration as stop:
-        sock.settimeout(None)
-        session: TlsSession | None = stop.value
-        return sock if session is None else TlsSocket(sock, session)
-    except BaseException as error:
-        if isinstance(error, TlsAlertError):
-            with contextlib.suppress(OSError):
-                sock.send(error.alert, DONT_WAIT)
-        sock.close()
-        if isinstance(error, TlsAlertError | OSError):
-            raise tls_error(address, error) from error
-        raise
 
 
 class ThreadedPendingHandshake:

@@ -18,8 +18,6 @@ import rpcgen_py
 from rpcgen_py.runtime.address import parse_address
 from rpcgen_py.runtime.errors import ConnectError, SourcePortUnavailableError
 from rpcgen_py.runtime.transport import client_options
-from rpcgen_py.runtime.transport.client_options import ClientSockets
-from rpcgen_py.runtime.transport.happy_eyeballs import connect_stream
 from rpcgen_py.runtime.transport.sockets import MAX_LOOKUPS, READABLE, await_events, resolve
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
@@ -59,9 +57,7 @@ def test_self_connection_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(socket, "socket", create_bound_socket)
     with pytest.raises(ConnectError, match="refused"):
-        connect_stream(
-            parse_address(f"tcp://127.0.0.1:{port}"), time.monotonic() + 5, ClientSockets()
-        )
+        rpcgen_py.connect(f"tcp://127.0.0.1:{port}")
 
 
 MAX_DURATION = 5.0
