@@ -12,26 +12,11 @@ from weakref import ref
 from msgspec import Struct
 
 from rpcgen_py.forks import notice_fork
-from rpcgen_py.runtime.errors import (
-    ConnectError,
-    NotSentError,
-    RemoteSystemError,
-    ReplyTimeout,
-)
+from rpcgen_py.runtime.errors import ConnectError, NotSentError, RemoteSystemError, ReplyTimeout
 from rpcgen_py.runtime.transport.aio.dialer import AsyncDialer
-from rpcgen_py.runtime.transport.client_datagram import (
-    RECEIVE_SIZE,
-    DatagramClient,
-    with_tcp_hint,
-)
-from rpcgen_py.runtime.transport.client_options import (
-    Retransmission,
-)
-from rpcgen_py.runtime.transport.connection import (
-    clamp_delay,
-    close_unreferenced,
-    pack_arguments,
-)
+from rpcgen_py.runtime.transport.client_datagram import RECEIVE_SIZE, DatagramClient, with_tcp_hint
+from rpcgen_py.runtime.transport.client_options import Retransmission
+from rpcgen_py.runtime.transport.connection import clamp_delay, close_unreferenced, pack_arguments
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.client_core import PendingCall

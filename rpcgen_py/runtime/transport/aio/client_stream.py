@@ -18,11 +18,7 @@ from rpcgen_py.runtime.transport.aio.dialer import AsyncDialer
 from rpcgen_py.runtime.transport.aio.link import AsyncLink
 from rpcgen_py.runtime.transport.aio.tls import attach_protocol
 from rpcgen_py.runtime.transport.client_lifecycle import Lifecycle
-from rpcgen_py.runtime.transport.connection import (
-    clamp_delay,
-    close_unreferenced,
-    pack_arguments,
-)
+from rpcgen_py.runtime.transport.connection import clamp_delay, close_unreferenced, pack_arguments
 from rpcgen_py.runtime.transport.waiting import result_of
 
 if TYPE_CHECKING:

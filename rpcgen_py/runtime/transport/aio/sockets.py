@@ -9,13 +9,8 @@ from weakref import WeakKeyDictionary
 
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.client_options import ClientSockets
-from rpcgen_py.runtime.transport.happy_eyeballs import (
-    connect_with,
-)
-from rpcgen_py.runtime.transport.sockets import (
-    peer_of,
-    resolve_with,
-)
+from rpcgen_py.runtime.transport.happy_eyeballs import connect_with
+from rpcgen_py.runtime.transport.sockets import peer_of, resolve_with
 from rpcgen_py.runtime.transport.waiting import AsyncWaiter
 
 if TYPE_CHECKING:

@@ -12,17 +12,8 @@ import ssl
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from rpcgen_py.runtime.tls.session import (
-    Admitted,
-    TlsAlertError,
-    peer_with_tls,
-)
-from rpcgen_py.runtime.transport.aio.sockets import (
-    Receiver,
-    log,
-    receive_buffer,
-    transport_peer,
-)
+from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls
+from rpcgen_py.runtime.transport.aio.sockets import Receiver, log, receive_buffer, transport_peer
 from rpcgen_py.runtime.transport.dialer import start_tls
 from rpcgen_py.runtime.transport.waiting import AsyncWaiter
 

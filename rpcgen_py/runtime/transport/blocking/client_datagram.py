@@ -23,9 +23,7 @@ from rpcgen_py.runtime.transport.client_datagram import (
     DatagramSocket,
     with_tcp_hint,
 )
-from rpcgen_py.runtime.transport.client_options import (
-    Retransmission,
-)
+from rpcgen_py.runtime.transport.client_options import Retransmission
 from rpcgen_py.runtime.transport.connection import (
     WAKE_TIMEOUT,
     ConnectionLock,

@@ -15,12 +15,7 @@ from weakref import ref
 
 from rpcgen_py.forks import notice_fork
 from rpcgen_py.runtime.client_core import MARKED_RESULT_OFFSET
-from rpcgen_py.runtime.errors import (
-    ConnectionLostError,
-    NotSentError,
-    ReplyTimeout,
-    RpcError,
-)
+from rpcgen_py.runtime.errors import ConnectionLostError, NotSentError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.program import GeneratedAsyncServer
 from rpcgen_py.runtime.transport.blocking.link import Link
 from rpcgen_py.runtime.transport.client_lifecycle import Lifecycle
@@ -32,6 +27,7 @@ from rpcgen_py.runtime.transport.connection import (
 )
 from rpcgen_py.runtime.transport.sockets import DONT_WAIT, reraise_signal_error
 from rpcgen_py.runtime.transport.waiting import run_blocking
+from rpcgen_py.runtime.uwsgi import require_threads
 
 if TYPE_CHECKING:
     import socket
@@ -263,6 +259,7 @@ class StreamConnection(Lifecycle[Link], SharedConnection):
     def serve(self, handler: Handler, *, program: int | None = None) -> None:
         if isinstance(handler, GeneratedAsyncServer):
             raise TypeError(f"{type(handler).__name__} is for asyncio: connect by connect_async")
+        require_threads("serve")
         notice_fork()
         programs = self._programs_with(handler, program)
         if self._programs is None:

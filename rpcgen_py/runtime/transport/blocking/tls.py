@@ -14,12 +14,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.tls.session import (
-    Admitted,
-    TlsAlertError,
-    peer_with_tls,
-    start_server_tls,
-)
+from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls, start_server_tls
 from rpcgen_py.runtime.transport.sockets import (
     DONT_WAIT,
     READABLE,

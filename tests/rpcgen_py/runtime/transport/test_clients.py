@@ -346,3 +346,12 @@ def test_broadcast_yields_each_server_once() -> None:
 def test_broadcast_rejects_invalid_argument() -> None:
     with pytest.raises(XdrError):
         broadcast(CALC_V1.ADD, operands(1 << 40, 0), port=4000, to="127.0.0.1")
+
+
+def test_max_datagram_allows_larger_calls(connect: Connecting) -> None:
+    large = bytes(20_000)
+    with serving("udp://127.0.0.1:0", max_datagram=32_768) as (_, _, address):
+        with connect(address) as client, pytest.raises(NotSentError, match="raise max_datagram"):
+            invoke(client, ECHO, large)
+        with connect(address, max_datagram=32_768) as client:
+            assert invoke(client, ECHO, large) == large

@@ -9,6 +9,7 @@ import socket
 import threading
 import time
 from contextlib import ExitStack, suppress
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -21,8 +22,7 @@ from tests.certificates import authority
 from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport.harness import LOOPS, STEP_TIMEOUT, serving
 from tests.rpcgen_py.runtime.transport.service import ECHO, SILENT
-from tests.rpcgen_py.runtime.transport.signing import Signing, SigningServer
-from itertools import product
+from tests.rpcgen_py.runtime.transport.signing import Signing
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -70,7 +70,7 @@ class Obstacle:
         }.get(step, self._address)
         self.options: dict[str, Any] = {
             "timeout": STEP_TIMEOUT,
-            "max_pending": 1,
+            "max_pending": 2 if transport == "udp" else 1,  # over UDP, asyncio has no queue
             "wait_for_ready": step in {"pause", "probe"},
             "tls": TlsOptions(ca=authority().file) if step == "tls" else None,
             "on_connect": self._on_connect if step == "on_connect" else None,
@@ -139,7 +139,10 @@ def obstacle(
 
 @pytest.mark.parametrize(
     ("kind", "end"),
-    [*product(["blocking", *LOOPS], ["timeout", "close", "ctrl_c"]), ("blocking", "close_in_handler")],
+    [
+        *product(["blocking", *LOOPS], ["timeout", "close", "ctrl_c"]),
+        ("blocking", "close_in_handler"),
+    ],
 )
 def test_step_is_ended(
     request: pytest.FixtureRequest, obstacle: Obstacle, kind: str, end: str

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+from contextlib import closing
 from typing import TYPE_CHECKING, TypeVar
 
 import pytest
@@ -47,6 +49,37 @@ def test_second_event_loop_gets_its_own_connection(
         with pytest.raises(ReplyTimeout):
             run(connection.call(SILENT, SILENT.pack_args(b""), timeout=0.05))
         run(connection.close())
+
+
+@pytest.mark.parametrize("transport", ["tcp", "unix", "udp"])
+@pytest.mark.parametrize("loop", LOOPS)
+def test_loop_is_closed_without_its_shutdown(loop: str, transport: str, tmp_path: Path) -> None:
+    """Unlike `asyncio.run`, `close` gives the client no chance to close its socket."""
+
+    def run(work: Coroutine[object, object, T]) -> T:
+        with closing(LOOPS[loop]()) as event_loop:
+            return event_loop.run_until_complete(work)
+
+    with serving(listen_address(transport, tmp_path)) as (_, _, address):
+        connection = run(connect_and_call(address))
+        for _ in range(2):
+            run(echo(connection))
+        run(connection.close())
+    gc.collect()  # whatever is left open now warns
+
+
+@pytest.mark.parametrize("transport", ["tcp", "udp"])
+def test_call_is_refused_while_first_loop_is_open(transport: str, tmp_path: Path) -> None:
+    with (
+        serving(listen_address(transport, tmp_path)) as (_, service, address),
+        asyncio.Runner() as first,
+    ):
+        connection = first.run(connect_and_call(address))
+        with pytest.raises(RuntimeError, match="belongs to another event loop"):
+            asyncio.run(echo(connection))
+        first.run(echo(connection))
+        first.run(connection.close())
+        assert len(service.seen) == 2
 
 
 def test_timeout_works_after_reconnect_in_new_loop() -> None:

@@ -1,0 +1,146 @@
+"""Clients in a forked child, which must use nothing of its parent's."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from rpcgen_py import connect, connect_async
+from rpcgen_py.errors import ConnectionClosedError, RpcError
+from sunrpc_calc._generated.calc import CALC_V1Client, operands
+from tests.forking import both_forks
+from tests.ports import free_ports
+from tests.rpcgen_py.runtime.transport.harness import (
+    STEP_TIMEOUT,
+    invoke,
+    listen_address,
+    serving,
+    wait_until,
+)
+from tests.rpcgen_py.runtime.transport.service import ECHO
+from tests.rpcgen_py.runtime.transport.test_on_connect import publishing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from tests.forking import Fork
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+
+
+def run_in_child(fork: Fork, action: Callable[[], object]) -> None:
+    if not (child := fork()):
+        try:
+            action()
+            os._exit(0)
+        finally:  # after an exception, the child must not run the remaining tests
+            os._exit(1)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+@both_forks
+@pytest.mark.parametrize("transport", ["tcp", "udp", "unix"])
+@pytest.mark.parametrize("kind", ["blocking", "asyncio"])
+def test_children_use_other_xids_and_sockets(
+    kind: str, transport: str, fork: Fork, tmp_path: Path
+) -> None:
+    def call() -> None:
+        result = connection.call(ECHO, ECHO.pack_args(b""))
+        if kind == "asyncio":
+            asyncio.run(result)
+
+    def close() -> None:
+        if (closing := connection.close()) is not None:
+            asyncio.run(closing)
+
+    with serving(listen_address(transport, tmp_path)) as (_, service, address):
+        connection: Any = (
+            connect(address) if kind == "blocking" else asyncio.run(connect_async(address))
+        )
+        for action in (call, close, call):
+            run_in_child(fork, action)
+        call()
+        close()
+    assert len({context.xid for context in service.contexts}) == 3
+    if transport == "tcp":
+        assert len({context.identity.peer.port for context in service.contexts}) == 3
+
+
+@both_forks
+def test_child_that_closes_leaves_the_parents_socket_open(fork: Fork) -> None:
+    with serving() as (_, service, address), connect(address) as connection:
+        invoke(connection, ECHO)
+        run_in_child(fork, connection.close)
+        invoke(connection, ECHO)
+    assert len({context.identity.peer for context in service.contexts}) == 1
+
+
+@both_forks
+def test_child_cannot_call_the_parents_client(fork: Fork) -> None:
+    def call_client() -> None:
+        with pytest.raises(ConnectionClosedError, match="parent process"):
+            CALC_V1Client(backchannel).ADD(operands(1, 2), timeout=1)
+
+    with serving() as (_, service, address), connect(address) as connection:
+        invoke(connection, ECHO)
+        backchannel = service.contexts[0].backchannel
+        run_in_child(fork, call_client)
+
+
+DAEMON = """
+import os, sys
+from rpcgen_py import connect
+from sunrpc_calc._generated.calc import CALC_V1Server, CALC_V2Client, operands
+
+class Events(CALC_V1Server):
+    def ADD(self, arg, context):
+        print(arg.a, flush=True)
+        return 0
+
+def subscribe(connection):
+    connection.serve(Events())
+    CALC_V2Client(connection).SUBTRACT(operands(0, 0))
+
+if sys.argv[2] == "on_connect":
+    connection = connect(sys.argv[1], on_connect=subscribe)
+else:
+    subscribe(connection := connect(sys.argv[1]))
+for _ in range(2):
+    if os.fork():
+        os._exit(0)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["on_connect", "once"])
+def test_subscriber_forks_into_the_background(how: str) -> None:
+    address, pipe = f"tcp://127.0.0.1:{free_ports(1)[0]}", subprocess.PIPE
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", DAEMON, address, how]
+    with (
+        publishing(address) as publisher,
+        subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process,
+    ):
+        assert process.stdout is not None
+        assert process.stderr is not None
+        assert process.wait(STEP_TIMEOUT) == 0
+        if how == "once":
+            assert "only the parent gets the server's calls" in process.stderr.readline()
+            return
+
+        def is_published() -> bool:
+            del publisher.subscribers[:-1]
+            try:
+                publisher.publish(7)
+            except RpcError:  # that process has exited
+                return False
+            return True
+
+        wait_until(is_published)
+        assert process.stdout.readline() == "7\n"
