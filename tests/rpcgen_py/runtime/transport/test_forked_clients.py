@@ -94,7 +94,7 @@ def test_child_cannot_call_the_parents_client(fork: Fork) -> None:
 
 
 DAEMON = """
-import os, sys
+import os, signal, sys
 from rpcgen_py import connect
 from sunrpc_calc._generated.calc import CALC_V1Server, CALC_V2Client, operands
 
@@ -114,6 +114,7 @@ else:
 for _ in range(2):
     if os.fork():
         os._exit(0)
+signal.alarm(60)  # so that the test cannot wait for ever
 sys.stdin.read()
 """
 
