@@ -51,6 +51,7 @@ def test_second_event_loop_gets_its_own_connection(
         run(connection.close())
 
 
+@pytest.mark.filterwarnings("ignore:unclosed (transport|resource):ResourceWarning")  # by the loop
 @pytest.mark.parametrize("transport", ["tcp", "unix", "udp"])
 @pytest.mark.parametrize("loop", LOOPS)
 def test_loop_is_closed_without_its_shutdown(loop: str, transport: str, tmp_path: Path) -> None:
@@ -65,7 +66,7 @@ def test_loop_is_closed_without_its_shutdown(loop: str, transport: str, tmp_path
         for _ in range(2):
             run(echo(connection))
         run(connection.close())
-    gc.collect()  # whatever is left open now warns
+    gc.collect()  # a socket that is left open now warns
 
 
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
