@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     # Your own clients and connections
     from rpcgen_py.runtime.client_core import ClientCore as ClientCore, PendingCall as PendingCall
-    from rpcgen_py.runtime.transport.cleanup import run_cleanup as run_cleanup
+    from rpcgen_py.runtime.cleanup import run_cleanup as run_cleanup
     from rpcgen_py.runtime.transport.aio.link import ClientProtocol as ClientProtocol
     from rpcgen_py.runtime.transport.client import preload_client as preload_client
     from rpcgen_py.runtime.transport.client_options import ConnectOptions as ConnectOptions

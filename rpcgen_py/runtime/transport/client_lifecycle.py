@@ -20,12 +20,11 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 from weakref import WeakMethod
 
-from rpcgen_py.runtime.errors import ConnectError
+from rpcgen_py.runtime.errors import ConnectError, OnConnectError
 from rpcgen_py.runtime.transport.dialer import (
     NO_REPLY_ERRORS,
     Backoff,
     Dialer,
-    OnConnectError,
     start_tls,
 )
 from rpcgen_py.runtime.transport.happy_eyeballs import connect_with

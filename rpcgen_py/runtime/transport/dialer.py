@@ -22,6 +22,7 @@ from rpcgen_py.runtime.errors import (
     ConnectError,
     ConnectionLostError,
     NotSentError,
+    OnConnectError,
     ProgramNotRegisteredError,
     ReplyTimeout,
     RpcError,
@@ -69,10 +70,6 @@ class Backoff:
         pause = self._max_pause * (1 + os.urandom(1)[0] / 255) / 2
         self._max_pause = min(2 * self._max_pause, _MAX_PAUSE)
         return pause
-
-
-class OnConnectError(ConnectError):
-    """A failure of `on_connect` although the server replies, such as a rejected login."""
 
 
 def is_temporary(error: BaseException) -> bool:

@@ -11,11 +11,11 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import ref
 
+from rpcgen_py.runtime.cleanup import run_cleanup
 from rpcgen_py.runtime.client_core import invalid_reply_error
 from rpcgen_py.runtime.errors import ConnectionLostError, ReplyError, SendTimeout
 from rpcgen_py.runtime.record_marking import RecordError
 from rpcgen_py.runtime.transport.aio.sockets import LARGE_BUFFER_SIZE, Receiver, receive_buffer
-from rpcgen_py.runtime.transport.cleanup import run_cleanup
 from rpcgen_py.runtime.transport.client_lifecycle import LARGE_TRANSFER, LinkBase
 from rpcgen_py.runtime.transport.connection import clamp_delay
 from rpcgen_py.runtime.transport.sockets import unacknowledged_bytes, unread_bytes

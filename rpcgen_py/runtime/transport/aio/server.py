@@ -10,13 +10,13 @@ from socket import AF_INET, AF_INET6, IPPROTO_TCP, TCP_NODELAY
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
+from rpcgen_py.runtime.cleanup import run_cleanup
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.tls.session import start_server_tls
 from rpcgen_py.runtime.transport.aio.handlers import DEFERRED, HandlerRunner
 from rpcgen_py.runtime.transport.aio.server_stream import Connections, ServerStream
 from rpcgen_py.runtime.transport.aio.tls import AsyncPendingHandshake
 from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE
-from rpcgen_py.runtime.transport.cleanup import run_cleanup
 from rpcgen_py.runtime.transport.connection import clamp_delay
 from rpcgen_py.runtime.transport.limits import (
     HandshakeQueue,
