@@ -1,5 +1,6 @@
 """Checks for uWSGI, the web server that embeds Python and decides when its threads run."""
 
+import os
 import sys
 
 
@@ -21,5 +22,8 @@ def is_uwsgi_master() -> bool:
     uWSGI does not tell Python about a fork. A worker hangs if another thread was using the GIL, or
     waiting for it, at that moment.
     """
-    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
-    return worker_id is not None and worker_id() == 0
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "masterpid"):
+        return False
+    # Mules have the worker id 0, too. Without --master, the master's pid is 0.
+    return uwsgi.worker_id() == 0 and uwsgi.masterpid() in {0, os.getpid()}

@@ -125,11 +125,22 @@ def uwsgi(site: Site, *options: str) -> list[str]:
     ]
 
 
-def test_uwsgi_with_its_defaults(site: Site) -> None:
+# The first use of any object resets all objects of a worker, so each kind gets its own server.
+
+
+def test_uwsgi_workers_share_locks(site: Site) -> None:
+    with site.served_by(*uwsgi(site)):
+        site.check_locks("record", "mutex", "rwlock")
+
+
+def test_uwsgi_workers_share_an_rpc_client(site: Site) -> None:
+    with site.served_by(*uwsgi(site)):
+        site.check_calls()
+
+
+def test_uwsgi_workers_share_a_store(site: Site) -> None:
     with site.served_by(*uwsgi(site)):
         site.check_store()
-        site.check_calls()
-        site.check_locks("mutex", "rwlock", "record")
         # A thread of the master would wait for the GIL by now, and so make a new worker hang.
         time.sleep(1.5 * members.FIRST_PAUSE)
         os.kill(site.pids.pop(), signal.SIGKILL)
