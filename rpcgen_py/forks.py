@@ -10,10 +10,12 @@ On Linux, we read a byte instead that the kernel clears in each child (MADV_WIPE
 
 from __future__ import annotations
 
+import _thread
 import mmap
 import os
 import signal
 import sys
+import time
 from _thread import RLock
 from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar, Final, NoReturn
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 
 _MADV_WIPEONFORK: Final = 18
 """The number in Linux's mman-common.h. The module `mmap` does not have it."""
+
+_THREAD_DELAY: Final = 0.2
+"""Seconds until a child's threads begin. A daemon forks again, and others call `exec` at once."""
 
 
 class _PidFlag:
@@ -55,6 +60,7 @@ _is_reset: Final = _make_flag()
 _is_reset[0] = 1
 
 _callbacks: Final[list[Callable[[], object]]] = []
+_deferred: Final[list[Callable[[], object]]] = []
 _locks: Final[dict[int, RLock]] = {}
 """A lock for each process that is being reset. An inherited one may never be released."""
 
@@ -76,6 +82,19 @@ def on_fork(callback: Callable[[], object]) -> None:
     """
     notice_fork()
     _callbacks.append(callback)
+
+
+def run_in_child(function: Callable[[], object]) -> None:
+    """Call `function` in a new thread, soon after the reset. Use this in `after_fork`.
+
+    `Thread.start` must not be called there: it waits, so gevent would run the program's greenlets.
+    """
+    _deferred.append(function)
+
+
+def _run_after_delay(function: Callable[[], object]) -> None:
+    time.sleep(_THREAD_DELAY)
+    function()
 
 
 class ForkAware:
@@ -129,6 +148,9 @@ def _reset() -> None:
                 _resetting_pid = 0
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    while _deferred:  # only now, because threads inherit the blocked signals
+        with suppress(RuntimeError):  # there are too many threads
+            _thread.start_new_thread(_run_after_delay, (_deferred.pop(),))
 
 
 if hasattr(os, "register_at_fork"):

@@ -13,13 +13,12 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from contextlib import suppress
 from functools import partial
-from threading import Timer
 from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 from weakref import WeakMethod
 
+from rpcgen_py.forks import run_in_child
 from rpcgen_py.runtime.errors import ConnectError, OnConnectError
 from rpcgen_py.runtime.transport.dialer import (
     NO_REPLY_ERRORS,
@@ -49,9 +48,6 @@ Fewer bytes arrive quickly even on a slow link.
 
 _MAX_INTERVAL_FACTOR: Final = 4
 """Longest time between keepalive calls, as a multiple of `keepalive`."""
-
-_FORK_DELAY: Final = 0.2
-"""Seconds from a fork until a subscriber in the child acts."""
 
 _STABLE_AFTER: Final = 5.0
 """Seconds that a link must have lasted for a subscriber to reconnect at once."""
@@ -202,11 +198,7 @@ class Lifecycle(Dialer, Generic[L]):
         self._core.after_fork()
         self._forget_links()
         if self._programs is not None and not self._core.closed:
-            # Later, because a daemon forks twice, and a thread must not hold a lock meanwhile.
-            timer = Timer(_FORK_DELAY, self._resubscriber())
-            timer.daemon = True
-            with suppress(RuntimeError):  # there are too many threads
-                timer.start()
+            run_in_child(self._resubscriber())
 
     def _forget_links(self) -> None:
         for link in self._links:

@@ -200,9 +200,8 @@ class Dialer(ABC):
             await self._attempt(deadline)
 
     async def _attempt(self, deadline: float) -> None:
-        deadline = min(deadline, monotonic() + self.timeout)
         try:
-            await self._find_and_open(deadline)
+            await self._find_and_open(min(deadline, monotonic() + self.timeout))
             await self._run_on_connect(deadline)
         except ConnectError as error:
             self._core.check_open()  # `close` may be the reason

@@ -6,6 +6,8 @@ import asyncio
 import gc
 import os
 import signal
+import subprocess
+import sys
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AsyncExitStack
@@ -176,3 +178,24 @@ def test_task_learns_that_writer_died(name: str) -> None:
 async def test_record_lock_says_what_to_use(tmp_path: Path) -> None:
     with RecordFile(tmp_path / "file") as file, pytest.raises(TypeError, match="to_thread"):
         await hold(file.locked("key"), [], "never")
+
+
+FORK_IN_BLOCK = """
+import asyncio, os, sys
+from ipc_suite import ReadWriteLock
+
+async def main():
+    with ReadWriteLock(sys.argv[1]) as lock:
+        async with lock.write_lock():
+            if child := os.fork():
+                assert os.waitpid(child, 0)[1] == 0
+        if not child:
+            os._exit(0)
+
+asyncio.run(main())
+"""
+
+
+def test_forked_child_leaves_its_parents_block() -> None:
+    command = [sys.executable, "-c", FORK_IN_BLOCK, f"tasks-{os.getpid()}"]
+    subprocess.run(command, check=True, timeout=60)

@@ -203,7 +203,7 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
         await link.register_loop_cleanup()
 
     async def _call_on_connect(self, on_connect: Callable[[], object], deadline: float) -> None:
-        _on_connect_task.set(asyncio.current_task())
+        _on_connect_task.set(task := asyncio.current_task())
         try:
             async with asyncio.timeout(clamp_delay(deadline - monotonic())) as timeout:
                 await result_of(on_connect())
@@ -211,6 +211,10 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
             if timeout.expired():
                 raise ReplyTimeout("it did not end in time") from None
             raise
+        except asyncio.CancelledError as error:
+            if task is None or task.cancelling():
+                raise
+            raise RuntimeError("on_connect has awaited something that was cancelled") from error
         link = self._link
         if link is not None and self._programs is not None and link.keepalive.seconds < math.inf:
             link.schedule_check(monotonic() + link.keepalive.seconds)

@@ -20,14 +20,14 @@ class AsyncDialer(Dialer, AsyncConnection):
 
     waiter_class = AsyncWaiter
 
-    def _start_connecting(self) -> asyncio.Task[None]:
-        return self._share_task(lambda: self._connect(monotonic() + self.timeout))
+    def _start_connecting(self, deadline: float = 0) -> asyncio.Task[None]:
+        return self._share_task(lambda: self._connect(max(deadline, monotonic() + self.timeout)))
 
     async def _await_connection(self, deadline: float) -> None:
         """Connect, or wait for the task that does. Raises `NotSentError`."""
         self._core.check_open()
         while True:
-            task = self._start_connecting()
+            task = self._start_connecting(deadline)
             await asyncio.wait([task], timeout=clamp_delay(deadline - monotonic()))
             self._core.check_open()
             if task.done():

@@ -6,6 +6,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -100,7 +101,7 @@ from sunrpc_calc._generated.calc import CALC_V1Server, CALC_V2Client, operands
 
 class Events(CALC_V1Server):
     def ADD(self, arg, context):
-        print(arg.a, flush=True)
+        print(arg.a, *signal.pthread_sigmask(signal.SIG_BLOCK, ()), flush=True)
         return 0
 
 def subscribe(connection):
@@ -144,4 +145,27 @@ def test_subscriber_forks_into_the_background(how: str) -> None:
             return True
 
         wait_until(is_published)
-        assert process.stdout.readline() == "7\n"
+        assert process.stdout.readline() == "7\n"  # and no signal is blocked
+
+
+SUBPROCESS_UNDER_GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import os, subprocess, sys
+import gevent
+from rpcgen_py import connect
+from sunrpc_calc._generated.calc import CALC_V1Server
+
+with connect(sys.argv[1], on_connect=lambda connection: connection.serve(CALC_V1Server())):
+    job = gevent.spawn(os.write, 1, b"job")
+    subprocess.run(["true"])
+    job.join()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(find_spec("gevent") is None, reason="needs gevent")
+def test_subscriber_lets_no_greenlet_run_in_a_child() -> None:
+    with serving() as (_, _, address):
+        command = [sys.executable, "-c", SUBPROCESS_UNDER_GEVENT, address]
+        assert subprocess.check_output(command, timeout=STEP_TIMEOUT) == b"job"
