@@ -185,12 +185,11 @@ import asyncio, os, sys
 from ipc_suite import ReadWriteLock
 
 async def main():
-    with ReadWriteLock(sys.argv[1]) as lock:
-        async with lock.write_lock():
-            if child := os.fork():
-                assert os.waitpid(child, 0)[1] == 0
-        if not child:
-            os._exit(0)
+    async with ReadWriteLock(sys.argv[1]).write_lock():
+        if child := os.fork():
+            assert os.waitpid(child, 0)[1] == 0
+    if not child:
+        os._exit(0)
 
 asyncio.run(main())
 """
