@@ -7,9 +7,12 @@ and `run_blocking` runs them without a loop. All deadlines are on `time.monotoni
 
 from __future__ import annotations
 
+import select
 import selectors
+import sys
 import threading
 from contextlib import ExitStack, suppress
+from itertools import chain
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
@@ -164,7 +167,12 @@ class AsyncWaiter(Waiter):
 
 
 def _select(socks: Collection[socket], event: int, seconds: float) -> list[socket]:
-    with selectors.DefaultSelector() as selector:
-        for sock in socks:
-            selector.register(sock, event, sock)
-        return [key.data for key, _ in selector.select(seconds)]
+    is_read = event == selectors.EVENT_READ
+    if sys.platform == "win32":  # it has no `poll`, and reports a failed connect as an exception
+        reading, writing = (socks, ()) if is_read else ((), socks)
+        return list(chain(*select.select(reading, writing, writing, seconds)))
+    poller = select.poll()  # unlike a selector, it works when no descriptor is free
+    for sock in socks:
+        poller.register(sock, select.POLLIN if is_read else select.POLLOUT)
+    ready = dict(poller.poll(max(seconds, 0) * 1000))
+    return [sock for sock in socks if sock.fileno() in ready]
