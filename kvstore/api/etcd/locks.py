@@ -4,9 +4,10 @@ Each caller puts the key `NAME/LEASE`, and the oldest key holds the lock. `etcdc
 `Mutex` of Go's client do the same, so they all exclude each other. A waiter watches only the key
 before its own, so a release wakes one waiter.
 
-A caller that gives up often calls again with the same lease, and so with the same key. The node of
-the first call may delete that key only later. So each call puts the key, and deletes it only if no
-other call has put it since. Otherwise the second call could hold the lock without a key.
+A caller that gives up often calls again with the same lease, and so with the same key. The calls
+may arrive in either order, and the abandoned one may delete that key only later. So each call puts
+the key, and deletes it only if no other call has put it since. A call gets the lock only after its
+own put was the last one. Calls that come later find the lock held, and delete nothing.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from kvstore.api.etcd.translation import (
 from kvstore.service.in_process_calls import HEADER
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from kvstore.api.etcd.callers import ApiRequestContext
 
@@ -55,14 +56,19 @@ async def lock(request: pb.LockRequest, context: ApiRequestContext) -> pb.LockRe
         joining = asyncio.ensure_future(_join_queue(key, lease, join_context))
         has_waited = False
         try:
-            create_revision = _create_revision(await asyncio.shield(joining))
+            joined = await asyncio.shield(joining)
+            create_revision = _create_revision(joined)
             context.request.start_long_poll()
             while True:
-                keys, response_header = await _read_queue(key, create_revision, context)
-                if keys == [key]:
+                items, response_header = await _read_queue(key, create_revision, context)
+                keys = [item.key for item in items]
+                if keys != [key]:
+                    has_waited = True
+                    await _wait_for_delete(keys, response_header.revision, context)
+                elif items[0].mod_revision == joined.header.revision or await _put_again(
+                    key, create_revision, context
+                ):
                     return pb.LockResponse(header=response_header, key=key)
-                has_waited = True
-                await _wait_for_delete(keys, response_header.revision, context)
         except (ApiError, asyncio.CancelledError):
             join_context.cancel()  # the next leader must not create a key that nobody wants
             leave_context = context.fork(is_repeatable=True)
@@ -99,6 +105,14 @@ async def _join_queue(key: bytes, lease: int, context: ApiRequestContext) -> pb.
     return await txn(request, context)
 
 
+async def _put_again(key: bytes, create_revision: int, context: ApiRequestContext) -> bool:
+    """Put the caller's key, so that no other call deletes it. Return False if it is gone."""
+    put_again = pb.PutRequest(key=key, ignore_value=True, ignore_lease=True)
+    is_same = pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=create_revision)
+    request = pb.TxnRequest(compare=[is_same], success=[pb.RequestOp(request_put=put_again)])
+    return (await txn(request, context.fork(is_repeatable=True))).succeeded
+
+
 def _create_revision(joined: pb.TxnResponse) -> int:
     """Return the revision at which the caller's key was created."""
     if joined.succeeded:
@@ -108,7 +122,7 @@ def _create_revision(joined: pb.TxnResponse) -> int:
 
 async def _read_queue(
     key: bytes, create_revision: int, context: ApiRequestContext
-) -> tuple[list[bytes], pb.ResponseHeader]:
+) -> tuple[Sequence[kv.kv_item], pb.ResponseHeader]:
     """Return the caller's key and the one before it, if any, with the header of this read.
 
     Wait for a leader as long as it takes. Raises `ApiError` if the caller's key is gone.
@@ -127,10 +141,10 @@ async def _read_queue(
     while not context.service.watches.stopping.is_set():
         reply = await context.call(context.service.KV_RANGE, arg, kv.KV_NO_QUORUM, kv.KV_DEADLINE)
         if reply.result.code == kv.KV_OK:
-            keys = [item.key for item in reply.result.ok.items]
-            if key not in keys:
+            items = reply.result.ok.items
+            if all(item.key != key for item in items):
                 raise ApiError(GrpcCode.UNKNOWN, "mutex: session is expired")
-            return keys, header(reply.header, reply.result.ok.revision)
+            return items, header(reply.header, reply.result.ok.revision)
         await asyncio.sleep(_RETRY_DELAY)
     raise node_stopping_error()
 
@@ -159,8 +173,8 @@ async def _leave_queue(
     with suppress(ApiError):  # the key then ends with its lease
         joined = await joining
         if not (joined.succeeded or has_waited):
-            keys, _ = await _read_queue(key, _create_revision(joined), context)
-            if keys == [key]:  # an earlier call may have got the lock
+            items, _ = await _read_queue(key, _create_revision(joined), context)
+            if len(items) == 1:  # an earlier call may have got the lock
                 return
         is_unchanged = pb.Compare(
             key=key, target=pb.Compare.MOD, mod_revision=joined.header.revision
