@@ -32,6 +32,11 @@ _NEGATIVE: Final = re.compile(r"-\d+|-\d*\.\d+")
 _FILE_METAVAR: Final = re.compile(r"\b(FILE|PATH|DIR)\b")
 """Matches the `metavar` of an argument that is a file or directory."""
 
+_OPTION_VALUE: Final = re.compile(r"=.*|(?<=^-\w)[^ =]*:.*| .*:.*", re.DOTALL)
+"""Matches the value in `--name=value`, and in `-nNAME:PASSWORD` and `-n NAME:PASSWORD`."""
+
+_STRAY_WORD_ADVICE: Final = "; a password is not an argument of its own"
+
 _COMMANDS: Final = {
     "ipc_suite": "ipc_suite",
     "kvstore": "kvctl",
@@ -87,12 +92,15 @@ class OneLineErrorParser(argparse.ArgumentParser):
     programs to a hint about what to use instead, and `advice` is the hint for all other unknown
     ones. `version` adds `--version`. Abbreviated options are errors by default, because adding an
     option can change what an abbreviation means.
+    If `expects_password` is set, errors do not quote stray words. An option that takes a PASSWORD
+    sets it.
     A usage error exits with the code `wrong_usage`. `commands` maps the names of subcommands to
     their parsers. If `systems` is set, the command works only on these systems.
     """
 
     replacements: Mapping[str, str] = {}
     advice = ""
+    expects_password = False
     wrong_usage: int = WRONG_USAGE
     systems = ""
 
@@ -194,6 +202,8 @@ class OneLineErrorParser(argparse.ArgumentParser):
         if self._subparsers is not None and not words:
             words = ["--help"]
         options, unknown = super().parse_known_args(self._move_options_first(words), namespace)
+        if unknown and self.expects_password:
+            self.error(f"unrecognized arguments (not shown){_STRAY_WORD_ADVICE}")
         if unknown:
             self.error(f"unrecognized arguments: {' '.join(unknown)}")
         return options, unknown
@@ -241,7 +251,9 @@ class OneLineErrorParser(argparse.ArgumentParser):
             name = option.partition("=")[0] if option.startswith("--") else option[:2]
             if name not in actions:
                 self._reject("option", option)
+            self.expects_password |= "PASSWORD" in str(actions[name].metavar)
             return False
+        self.expects_password |= "PASSWORD" in str(action.metavar)
         has_value = bool(next_words) and not _is_option(next_words[0])
         if action.nargs is None:
             if not has_value:
@@ -270,7 +282,10 @@ class OneLineErrorParser(argparse.ArgumentParser):
                 advice = "; write the options of a command after it"
             elif any(not action.option_strings for action in self._actions):
                 advice = "; put -- before words that begin with -"
-        quoted = repr(word) if kind == "command" else word
+        # The value of a misspelled option may be a password.
+        quoted = repr(word) if kind == "command" else _OPTION_VALUE.sub("", word)
+        if kind == "command" and self.expects_password and not advice:
+            quoted, advice = "(not shown)", _STRAY_WORD_ADVICE
         self.error(f"unknown {kind} {quoted}{advice}")
 
     def convert_arg_line_to_args(self, arg_line: str) -> list[str]:

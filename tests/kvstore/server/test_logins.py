@@ -22,7 +22,7 @@ from kvstore.errors import InvalidRequestError, PermissionDeniedError
 from kvstore.service.accounts import hash_password
 from tests.certificates import authority
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, started, tls_flags, within
-from tests.network_namespaces import command
+from tests.network_namespaces import command, first_line
 
 LOGIN: dict[str, Any] = {"user": "app", "password": "a:secret", "timeout": 60}
 PUBLIC_STATUS = '[[allow]]\noperations = ["status"]\n'
@@ -159,6 +159,35 @@ def test_kvctl_hides_password_in_address(capfd: pytest.CaptureFixture[str]) -> N
     message = capfd.readouterr().err
     assert "--user=NAME" in message
     assert "secret" not in message
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "get k --usr=app:hunter2",
+        "get k --user app --pasword=hunter2",
+        "get k -uapp:hunter2",
+        "--user app hunter2 get k",
+        "whoami --user=app hunter2",
+        "policy password hunter2",
+    ],
+)
+def test_usage_error_hides_password(line: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        PROGRAM.parser().parse_args(line.split())
+    message = capsys.readouterr().err
+    assert (message[:7], "hunter2" in message) == ("kvctl: ", False)
+
+
+@pytest.mark.parametrize("login", ["--user=app:a:secret", "--user app --password a:secret"])
+def test_ps_does_not_show_password(node: Kvd, login: str) -> None:
+    words = (f"--server={node.server}", "--timeout=60", *login.split())
+    # With `env`, it is a program of its own, and no child of the fork server.
+    with started("env", command("kvctl"), *words, "lock", "app/ps") as process:
+        assert first_line(process.stdout)
+        arguments = Path(f"/proc/{process.pid}/cmdline").read_text().replace("\0", " ")
+        process.terminate()
+    assert login.replace("a:secret", "********") in arguments
 
 
 def test_connect_reads_account_from_environment(node: Kvd, monkeypatch: pytest.MonkeyPatch) -> None:

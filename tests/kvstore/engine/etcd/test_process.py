@@ -375,6 +375,7 @@ def test_full_etcd_has_alarm(etcd_cluster: StartEtcd) -> None:
         ("--prefix=/kv~/", "~/ is reserved for namespaces"),
         ("--etcd-login=/nowhere", "--etcd-login=/nowhere: No such file"),
         ("--engine=etcd://", "use etcd://HOST:PORT"),
+        ("--engine=etcd://me:secret@a", 'kvd: --engine cannot contain "@"; give'),
         ("--engine=http://a", "use etcd://HOST:PORT"),
         ("--engine=etcd://a,:1", "is not HOST:PORT"),
         ("--engine=etcd://http://a:1", "leave out http://"),
@@ -397,6 +398,7 @@ def test_unsupported_options_are_rejected(
         ("user", "login: "),  # not valid TOML
         ("users = 'me'", "unknown field `users`"),
         ("user = 'me'", "user and password need each other"),
+        ("user = 'me'\npassword = 'x'", "a:2379: a password needs TLS"),
         ("tls-cert = 'x'", "tls-cert and tls-key need tls-ca"),
         ("tls-ca = 'none'", "tls-ca: cannot read "),
     ],
