@@ -41,6 +41,9 @@ struct command_origin {
     /* Revision of the access policy that allowed the change, 0 if there was none. The change is
        refused if a newer policy is in force by now. All ones: any policy allows it. */
     unsigned hyper policy;
+    /* Hash of the caller's proven name, such as its account or its host. Callers have equal shares
+       of the sessions. 0: no session, or one of a node. */
+    unsigned hyper caller;
     opaque name_space<KV_NAME_MAX>;
     /* The change is refused if it names a lease that has other keys than these. Absent if it names
        no lease, or if the policy does not restrict the caller. */

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from kvstore.engine.errors import NodeError
     from kvstore.engine.results import Commit, DiskStats, MemberView
     from kvstore.hotcache.key_publisher import CacheStats
+    from kvstore.mvcc.command_results import TxnDone
     from kvstore.mvcc.state_machine import StateMachine
 
 
@@ -129,6 +130,9 @@ class LocalData(Protocol):
     def large_replies(self) -> ReplyQueue: ...
     async def get_all(self, call: ReadCall, *keys: bytes) -> list[kv.kv_item | None]:
         """Read several keys together, in about the time that one takes."""
+
+    async def read_txn(self, call: ReadCall, command: commands.command) -> TxnDone:
+        """Run a transaction without any put or delete, as a linearizable read."""
 
 
 class ReplyQueue(Protocol):

@@ -35,6 +35,11 @@ class RevisionTimes:
         self.revisions = array("Q", revisions)
         self.seconds = array("I", seconds)
 
+    @property
+    def newest(self) -> int:
+        """The time of the last record, or 0 if the table is empty."""
+        return self.seconds[-1] if self.seconds else 0
+
     def time_of(self, revision: int) -> int:
         """Return the time of a revision, or 0 if the table is empty.
 

@@ -189,6 +189,7 @@ def as_command(
     sequence: int = 0,
     lowest_unanswered: int = 0,
     policy: int = ANY_POLICY,
+    caller: int = 0,
     namespace: bytes = b"",
     lease_rights: commands.command_rights | None = None,
 ) -> commands.command:
@@ -199,6 +200,7 @@ def as_command(
         sequence=sequence,
         lowest_unanswered=lowest_unanswered,
         policy=policy,
+        caller=caller,
         name_space=namespace,
         lease_rights=lease_rights,
     )

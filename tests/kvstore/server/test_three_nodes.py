@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore._generated import kv
-from tests.kvstore.changes import put_op
+from tests.kvstore.changes import put_op, range_op, single, txn_op
 from tests.kvstore.cluster import Cluster, kvctl
 from tests.kvstore.service.calls import Calls, arguments, header
 
@@ -24,6 +24,22 @@ def open_session(client: Calls) -> dict[str, int]:
     """Open a session; return the header fields for its changes."""
     session = client.KV_SESSION_OPEN(arguments("KV_SESSION_OPEN")).result.ok
     return {"session": session.session, "session_opened": session.session_opened}
+
+
+def test_transaction_that_only_reads_adds_nothing_to_log(cluster: Cluster) -> None:
+    leader, follower = cluster.nodes[cluster.leader()], cluster.nodes[cluster.followers()[0]]
+    read = txn_op(range_op(single(b"read")))
+    with leader.calls() as writer, follower.calls() as reader:
+        # Whatever the header says, a transaction sees the newest state.
+        head = header(**open_session(reader), sequence=1, consistency=kv.KV_SERIALIZABLE)
+        args = arguments("KV_TXN", head=head, txn=read)
+        for value in (b"1", b"2", b"3"):
+            writer.KV_PUT(put_args(b"read", value))
+            assert reader.KV_TXN(args).result.ok.results[0].range.items[0].value == value
+        last_index = leader.status().last_index
+        for _ in range(50):
+            assert reader.KV_TXN(arguments("KV_TXN", txn=read)).result.ok.succeeded
+    assert leader.status().last_index < last_index + 50  # the leader has entries of its own
 
 
 def test_any_node_accepts_any_call(cluster: Cluster) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, cast
 
 from kvstore._generated import kv
 from kvstore.engine.cluster.node.deadlines import Deadlines
@@ -11,8 +11,9 @@ from kvstore.engine.cluster.node.large_replies import LARGE_REPLY, LargeReplies
 from kvstore.engine.cluster.node.range_scheduler import RangeScheduler
 from kvstore.engine.errors import NodeError, disconnect_error
 from kvstore.engine.interface import future_callback, random_id
-from kvstore.mvcc.command_results import RequestError
+from kvstore.mvcc.command_results import ErrorResult, RequestError, items_of, items_size
 from kvstore.mvcc.keyspace import namespace_of
+from kvstore.mvcc.log_commands import check_change, may_scan_keys
 from kvstore.mvcc.ranges import future_revision
 
 if TYPE_CHECKING:
@@ -24,7 +25,11 @@ if TYPE_CHECKING:
     from kvstore.engine.interface import ReadCall, ReadItem
     from kvstore.engine.results import ReadIndexResult
     from kvstore.hotcache.segment_lifecycle import SegmentKeeper
+    from kvstore.mvcc.command_results import TxnDone
     from kvstore.mvcc.state_machine import StateMachine
+
+_FEW_KEYS: Final = 8
+"""What a transaction counts as in the queue of ranges if it names only single keys."""
 
 
 class Reader:
@@ -249,6 +254,19 @@ class Reader:
             store = self.state_machine.store
             return await scheduler.run(partial(store.namespaces, op), len(store.spaces), call)
         return await scheduler.read(self.state_machine.range(call.header.name_space, op), call)
+
+    async def read_txn(self, call: ReadCall, command: commands.command) -> TxnDone:
+        """Run a transaction without any put or delete. Implements `LocalData.read_txn`."""
+        check_change(command.change)
+        await self._wait_for_permission(call, kv.KV_LINEARIZABLE, max_age_ms=0)
+        key_count = kv.KV_CHANGE_KEYS_MAX if may_scan_keys(command.change) else _FEW_KEYS
+        result = await self._range_scheduler.run(
+            lambda: self.state_machine.store.apply(command), key_count, call
+        )
+        if isinstance(result, ErrorResult):
+            raise RequestError(result.code, result.message)
+        await self.large_replies.wait(call.peer, items_size(items_of(result)))
+        return cast("TxnDone", result)
 
     # ------------------------------------------------------------------ leases and sessions
 
