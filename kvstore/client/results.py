@@ -78,6 +78,7 @@ class TxnResult(NamedTuple):
     """The result of a transaction. `succeeded` is true if all comparisons held.
 
     `results` has one result for each operation that ran. `revision` is 0 if nothing changed.
+    `durable_nodes` is 0 if neither branch has a put or delete, because that is only a read.
     """
 
     succeeded: bool
