@@ -61,6 +61,23 @@ def run_in_process(main: Callable[[], int], *words: str | Path) -> subprocess.Co
     return subprocess.CompletedProcess(arguments, code, *output)
 
 
+def run_into_closed_pipe(*words: str | Path) -> tuple[int, str]:
+    """Run a command whose reader has gone. Return its exit code and its standard error."""
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "wb") as closed:
+        result = subprocess.run(
+            words,
+            stdout=closed,
+            stderr=subprocess.PIPE,
+            text=True,
+            timeout=120,
+            check=False,
+            env=os.environ | {"PYTHONUNBUFFERED": "1"},
+        )
+    return result.returncode, result.stderr
+
+
 def forbidden_path(directory: Path) -> str:
     """Return a PATH with which starting `nosuch-command` fails with "Permission denied".
 

@@ -6,13 +6,14 @@ import sys
 from typing import TYPE_CHECKING
 
 import ipc_suite
-from rpcgen_py import Address, AuthNone, AuthSys, ChannelConnection, connect, find
+from rpcgen_py import Address, AuthNone, AuthSys, ChannelConnection, connect, find, parse_address
 from rpcgen_py.cmdline import (
     OneLineErrorParser,
     add_client_tls,
     add_credentials,
     client_tls,
     credentials,
+    report_output_error,
     seconds,
 )
 from rpcgen_py.errors import (
@@ -58,7 +59,7 @@ def build_parser() -> OneLineErrorParser:
     )
     parser.examples = (
         "calc-client localhost add 5 3",
-        "calc-client --port=4045 localhost divide 7 2",
+        "calc-client localhost:4045 divide 7 2",
         "calc-client --auth=krb5p localhost add 5 3",
         "calc-client --transport=fifo add 5 3",
     )
@@ -93,10 +94,10 @@ def build_parser() -> OneLineErrorParser:
     add_client_tls(parser, env_prefix="CALC")  # defaults come from CALC_TLS_CA and the like
     parser.add_argument(
         "host",
-        metavar="HOST",
+        metavar="HOST[:PORT]",
         nargs="?",
         default="localhost",
-        help="the server's host (default: localhost)",
+        help="the server's host and, instead of --port, its port (default: localhost)",
     )
     parser.add_argument(
         "operation", choices=OPERATIONS.values(), help='or write "5 + 3" for: add 5 3'
@@ -110,10 +111,8 @@ def main() -> int:
     """Run the command and return its exit code."""
     parser = build_parser()
     options = parser.parse_args(_expand_expressions(sys.argv[1:]))
-    host, _, port = options.host.partition(":")
-    if port.isdecimal():
-        parser.error(f"HOST takes no port; write {host} --port={port}")
     try:
+        _split_host(options)
         auth = credentials(options, service=f"calc@{options.host}")
         result = calculate(options, auth)
     except (NoResultError, ipc_suite.MissingPackageError) as error:
@@ -130,10 +129,30 @@ def main() -> int:
         return _fail(3, error)
     except ValueError as error:  # conflicting options, or a number that needs more than 32 bits
         parser.error(str(error))
-    if options.auth != "none":
-        print(f"Using {auth}")
-    print(f"Result: {result}")
+    return _print_result(result, options, auth)
+
+
+def _print_result(
+    result: int, options: argparse.Namespace, auth: ClientAuth | ProtectingAuth
+) -> int:
+    """Print the result, and return the exit code."""
+    try:
+        if options.auth != "none":
+            print(f"Using {auth}")
+        print(f"Result: {result}", flush=True)
+    except OSError as error:
+        return report_output_error("calc-client", error)
     return 0
+
+
+def _split_host(options: argparse.Namespace) -> None:
+    """Move the port of HOST:PORT to `options.port`. Raises `ValueError`."""
+    if options.host.count(":") != 1 and "]:" not in options.host:  # IPv6 addresses have colons
+        return
+    address = parse_address(options.host)
+    if options.port not in {None, address.port}:
+        raise ValueError(f"{options.host} and --port={options.port} differ; give only one port")
+    options.host, options.port = address.host or "localhost", address.port
 
 
 def _expand_expressions(arguments: list[str]) -> list[str]:

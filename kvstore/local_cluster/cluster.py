@@ -20,6 +20,7 @@ from kvstore.client.connect import parse_store_arguments
 from kvstore.client.sync_driver import FlowDriver
 from kvstore.engine.cluster.peers.cluster_key import ClusterKeyError, default_key_file, read_key
 from kvstore.errors import KvError
+from kvstore.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.local_cluster.directory import ClusterError, ClusterMismatchError, create_certificates
 from kvstore.service.status import STATUS_PAGE
 from rpcgen_py import Address
@@ -98,12 +99,12 @@ def start(
 ) -> list[LocalNode]:
     """Start the nodes that are not running, wait for a leader, and return the nodes.
 
-    This creates the cluster if there is none, and skips nodes that were removed from it. `report`
-    is called with a message for each step, and `on_wait` every few seconds with the reason for a
-    delay. If the call fails with `ClusterError` or is interrupted, it stops the nodes that it
-    started.
+    This creates the cluster if there is none, moves a stopped one if the port is new, and skips
+    nodes that were removed from it. `report` is called with a message for each step, and `on_wait`
+    every few seconds with the reason for a delay. If the call fails with `ClusterError` or is
+    interrupted, it stops the nodes that it started.
     """
-    with directory.locked(), ExitStack() as stack:
+    with directory.locked(report, options.timeout), ExitStack() as stack:
         sockets: dict[int, list[socket]] = {}  # by port
         if not directory.exists():
             directory.check_unused()
@@ -116,7 +117,13 @@ def start(
             if options.tls:
                 create_certificates(directory.certificates)
             directory.create(list(sockets))
-        nodes = _current_members(_load_nodes(directory, options), report)
+        nodes = _load_nodes(directory, options)
+        if options.port and options.port != nodes[0].port:
+            nodes = _with_ports_from(options.port, nodes, directory)
+            sockets = stack.enter_context(listen(node.port for node in nodes))
+            directory.save(nodes)
+            report(f"moved the cluster to port {options.port}")
+        nodes = _current_members(nodes, report)
         stopped = [node for node in nodes if node.pid() is None]
         sockets = sockets or stack.enter_context(listen(node.port for node in stopped))
         with ExitStack() as on_failure:
@@ -149,7 +156,7 @@ def listen(ports: Iterable[int], host: str = "localhost") -> Iterator[dict[int, 
                     raise ClusterError(str(error)) from None
                 raise ClusterError(
                     f"port {port}: already in use; stop the program or the cluster that listens "
-                    "there, or start a new cluster with another --port and --dir"
+                    "there, or choose other ports with --port, which keeps the data"
                 ) from None
             bound_port = listeners[0].address.port
             sockets[bound_port] = [stack.enter_context(listener.socket) for listener in listeners]
@@ -209,12 +216,21 @@ def _load_nodes(directory: ClusterDirectory, options: StartOptions) -> list[Loca
             f"{directory.path}: already contains a cluster without TLS; choose another --dir for a "
             "new one"
         )
-    if options.port and options.port != nodes[0].port:
-        raise ClusterMismatchError(
-            f"{directory.path}: already contains a cluster on port {nodes[0].port}; choose another "
-            "--dir for a new one"
-        )
     return nodes
+
+
+def _with_ports_from(
+    first: int, nodes: Sequence[LocalNode], directory: ClusterDirectory
+) -> list[LocalNode]:
+    """Return the nodes with new ports. Raises `ClusterMismatchError` if they cannot move."""
+    if any(node.pid() for node in nodes):
+        raise ClusterMismatchError(
+            f"{directory.path}: its cluster runs on port {nodes[0].port}; to move it, run kvctl "
+            "cluster stop first, or choose another --dir for a new one"
+        )
+    if first + len(nodes) > 1 << 16:
+        raise ClusterMismatchError("ports end at 65535")
+    return [node._replace(port=port) for port, node in enumerate(nodes, first)]
 
 
 def kvd_program() -> str:
@@ -241,6 +257,7 @@ def launch(
         *(f"--listen=fd://{listener.fileno()}" for listener in sockets),
         f"--advertise={node.address}",
         f"--data-dir={node.data}",
+        f"--local-cluster={node.directory.parent.resolve()}",
         *([] if options.rpcbind else ["--no-rpcbind"]),
     ]
     if addresses := [f"{peer.id}@{peer.address}" for peer in peers]:
@@ -363,7 +380,13 @@ def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], Non
         else:
             report("registered with rpcbind, but C programs have no TLS, and will be rejected")
     else:
-        reason = f"another server is, at port {port}" if port else f"see {nodes[0].log}"
+        marker = nodes[0].directory.with_name(NO_RPCBIND_MARKER)
+        if port:
+            reason = f"another server is, at port {port}"
+        elif marker.exists():
+            reason = f"another server was; if that is gone for good, delete {marker}"
+        else:
+            reason = f"see {nodes[0].log}"
         report(f"not registered with rpcbind: {reason}; C programs must name the port")
 
 
@@ -436,11 +459,23 @@ def _state(node: LocalNode, timeout: float, key_file: Path | None) -> NodeState:
 
 def stop(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
     """Stop all nodes. Raises `ClusterError`."""
-    nodes = directory.nodes()
-    with directory.locked():
+    with _locked_nodes(directory, report) as nodes:
         if not any(node.pid() for node in nodes):
             report(f"{directory.path}: no node is running; for another cluster, add --dir")
         _stop(nodes, report)
+
+
+@contextmanager
+def _locked_nodes(
+    directory: ClusterDirectory, report: Callable[[str], None]
+) -> Iterator[list[LocalNode]]:
+    """Lock an existing cluster, and yield its nodes. Raises `ClusterError`."""
+    directory.nodes()  # fails before the lock would create the directory
+    with directory.locked(report):
+        nodes = directory.nodes()
+        if not directory.exists():  # orphans save their data when they stop
+            directory.save(nodes)
+        yield nodes
 
 
 def _stop(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> None:
@@ -464,14 +499,13 @@ def _stop_node(node: LocalNode) -> bool:
 
 def wipe(directory: ClusterDirectory, report: Callable[[str], None]) -> None:
     """Stop all nodes and delete their files. Raises `ClusterError`, also for a restored cluster."""
-    nodes = directory.nodes()
-    if any(node.is_restored for node in nodes):
+    if any(node.is_restored for node in directory.nodes()):
         raise ClusterError(
             f"{directory.path}: has restored data, and wipe deletes only what kvctl cluster start "
             f"created; run kvctl cluster stop --dir={quote(str(directory.path))}, and delete the "
             "directory yourself if you no longer need the data"
         )
-    with directory.locked():
+    with _locked_nodes(directory, report) as nodes:
         _stop(nodes, report)
         leftovers = directory.remove()
     report(f"removed the cluster in {directory.path}")

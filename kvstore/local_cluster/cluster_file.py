@@ -14,6 +14,9 @@ if TYPE_CHECKING:
 
 CLUSTER_FILE: Final = "cluster.json"
 
+NO_RPCBIND_MARKER: Final = "no-rpcbind"
+"""The file that keeps a cluster out of rpcbind. A node creates it if it sees another one there."""
+
 
 def write_ports(directory: Path, ports: Mapping[int, int]) -> None:
     """Write the port of each node, by id. Raises `OSError`."""

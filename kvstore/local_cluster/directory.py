@@ -2,6 +2,7 @@
 
 DIR/cluster.json                  the nodes and their ports
 DIR/lock                          held while the cluster is started, stopped or wiped
+DIR/no-rpcbind                    exists once a node has seen another cluster in rpcbind
 DIR/node-1/data/                  the node's data
 DIR/node-1/kvd.log                the node's output
 DIR/node-1/kvd.pid                the pid of the node's process, which keeps this file locked
@@ -13,6 +14,7 @@ If the cluster uses TLS, there are also certificates, created with `openssl`:
 DIR/tls/ca.crt                    a new CA. Its key is deleted, so it signs nothing else
 DIR/tls/node.crt, node.key        for the nodes, valid for localhost
 DIR/tls/client.crt, client.key    for kvctl and other clients
+DIR/tls/checksums                 tells these files from those that the user has put in their place
 """
 
 from __future__ import annotations
@@ -20,29 +22,45 @@ from __future__ import annotations
 import fcntl
 import os
 import re
-import shutil
 import signal
 import subprocess
 import time
 from contextlib import contextmanager, suppress
+from hashlib import sha256
+from math import inf
 from pathlib import Path
+from shlex import quote
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from kvstore.config import CLAIMED_MARKER, JOINING_MARKER, REMOVED_MARKER, state_directory
-from kvstore.local_cluster.cluster_file import CLUSTER_FILE, read_ports, write_ports
+from kvstore.local_cluster.cluster_file import (
+    CLUSTER_FILE,
+    NO_RPCBIND_MARKER,
+    read_ports,
+    write_ports,
+)
+from kvstore.local_cluster.processes import running_clusters
 from kvstore.storage.directory import FILE_NAMES, IDENTITY, DirectoryLock
 from kvstore.storage.errors import DirectoryLockedError, directory_error_message
+from kvstore.storage.preallocator import SPARE_NAME
+from kvstore.storage.segment_format import segment_number
+from kvstore.storage.snapshots import is_snapshot_file
 from rpcgen_py import TlsOptions
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from socket import socket
 
 TLS_DIRECTORY: Final = "tls"
-_TLS_FILES: Final = ("ca.crt", "node.crt", "node.key", "client.crt", "client.key")
+_CHECKSUMS: Final = "checksums"
 
-_DATA_DIRECTORIES: Final = ("wal", "snapshots")
+_DATA_DIRECTORIES: Final[dict[str, Callable[[str], bool]]] = {
+    "wal": lambda name: name == SPARE_NAME or segment_number(name) is not None,
+    "snapshots": is_snapshot_file,
+}
+"""The subdirectories of a data directory, with tests for the names of the node's files in them."""
+
 _DATA_FILES: Final = (
     *FILE_NAMES,
     *(f"{name}.new" for name in FILE_NAMES),
@@ -81,31 +99,48 @@ class ClusterDirectory:
         self._cluster_file = self.path / CLUSTER_FILE
 
     @contextmanager
-    def locked(self) -> Iterator[None]:
-        """Keep others from starting or stopping the cluster. Raises `ClusterError`."""
-        try:
-            self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
-            file = (self.path / "lock").open("ab")
-        except OSError as error:
-            raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
-        with file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
+    def locked(self, report: Callable[[str], None], timeout: float | None = None) -> Iterator[None]:
+        """Keep others from starting or stopping the cluster. Raises `ClusterError`.
+
+        If another kvctl does so, tell `report`, and wait for it, at most `timeout` seconds.
+        """
+        deadline = time.monotonic() + (timeout or inf)
+        is_reported = False
+        while True:
+            try:  # each time, because `remove` deletes both
+                self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
+                file = (self.path / "lock").open("ab")
+            except OSError as error:
+                raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
+            with file:
+                if _try_lock(file.fileno()):
+                    yield
+                    return
+            if time.monotonic() > deadline:
                 raise ClusterError(
                     f"{self.path}: in use by another kvctl; try again when that has finished"
-                ) from None
-            yield
+                )
+            if not is_reported:
+                report(f"{self.path}: waiting for another kvctl, which starts or stops the cluster")
+                is_reported = True
+            time.sleep(0.05)
 
     def exists(self) -> bool:
         """Return whether there is a cluster."""
         return self._cluster_file.exists()
 
+    def orphans(self) -> list[LocalNode]:
+        """Return the nodes of a cluster that still runs although its files were deleted."""
+        ports = {} if self.exists() else running_clusters().get(self.path.resolve(), {})
+        return [self._node(node_id, port) for node_id, port in ports.items()]
+
     def nodes(self) -> list[LocalNode]:
-        """Return the nodes of the cluster. Raises `ClusterError` if there is none."""
+        """Return the nodes of the cluster, also orphans. Raises `ClusterError` if there is none."""
         try:
             return [self._node(node_id, port) for node_id, port in read_ports(self.path).items()]
         except FileNotFoundError:
+            if orphans := self.orphans():
+                return orphans
             raise ClusterError(
                 f"{self.path}: no cluster there; create one with kvctl cluster start"
             ) from None
@@ -119,6 +154,11 @@ class ClusterDirectory:
 
     def check_unused(self) -> None:
         """Raise `ClusterMismatchError` if a new cluster would take over or hide existing data."""
+        if self.orphans():
+            raise ClusterMismatchError(
+                f"{self.path}: was deleted, but its nodes still run; end them with kvctl cluster "
+                f"wipe --dir={quote(str(self.path))}, or with stop to keep their data"
+            )
         for name in sorted(path.name for path in self.path.iterdir()):
             if _RESERVED_NAME.fullmatch(name):
                 raise ClusterMismatchError(
@@ -129,10 +169,14 @@ class ClusterDirectory:
     def create(self, ports: Sequence[int]) -> list[LocalNode]:
         """Create a cluster with a node for each port, and return the nodes."""
         nodes = [self._node(node_id, port) for node_id, port in enumerate(ports, 1)]
-        write_ports(self.path, {node.id: node.port for node in nodes})
+        self.save(nodes)
         for node in nodes:
             node.directory.mkdir()
         return nodes
+
+    def save(self, nodes: Sequence[LocalNode]) -> None:
+        """Write the list of the nodes and their ports."""
+        write_ports(self.path, {node.id: node.port for node in nodes})
 
     def remove(self) -> list[Path]:
         """Delete everything that the cluster created, and then the directory if it is empty.
@@ -144,10 +188,13 @@ class ClusterDirectory:
             _remove_data([node.data for node in nodes if node.data.exists()])
             for node in nodes:
                 _remove_files(node.directory, (node.log.name, node.pid_file.name))
-            if all((self.certificates / name).exists() for name in _TLS_FILES):
-                _remove_files(self.certificates, _TLS_FILES)
-            is_own_lock = not (self.path / "lock").stat().st_size
-            _remove_files(self.path, (CLUSTER_FILE, "lock") if is_own_lock else (CLUSTER_FILE,))
+            _remove_certificates(self.certificates)
+            own_files = [  # ours are empty
+                path.name
+                for path in (self.path / NO_RPCBIND_MARKER, self.path / "lock")
+                if path.is_file() and not path.stat().st_size
+            ]
+            _remove_files(self.path, (CLUSTER_FILE, *own_files))
         except DirectoryLockedError as error:
             raise ClusterError(str(error)) from None
         except OSError as error:
@@ -163,15 +210,39 @@ class ClusterDirectory:
         return LocalNode(node_id, port, self.path / f"node-{node_id}")
 
 
+def _try_lock(descriptor: int) -> bool:
+    """Lock a file. Return False if another process has locked it, or has deleted it meanwhile."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return os.fstat(descriptor).st_nlink > 0
+
+
 def _remove_data(directories: Sequence[Path]) -> None:
     """Delete the nodes' data, or nothing if a node that was started by hand uses some of it."""
     for directory in directories:
         DirectoryLock(directory).close()
     for directory in directories:
-        for name in _DATA_DIRECTORIES:
+        for name, is_own in _DATA_DIRECTORIES.items():
             if (directory / name).is_dir() and not (directory / name).is_symlink():
-                shutil.rmtree(directory / name)
+                names = [path.name for path in (directory / name).iterdir() if is_own(path.name)]
+                _remove_files(directory / name, names)
         _remove_files(directory, _DATA_FILES)
+
+
+def _remove_certificates(directory: Path) -> None:
+    """Delete the files that `create_certificates` has written, unless they were replaced."""
+    if not (directory / _CHECKSUMS).is_file():
+        return
+    lines = (directory / _CHECKSUMS).read_bytes().splitlines(keepends=True)
+    files = filter(Path.is_file, directory.iterdir())
+    if names := [file.name for file in files if _checksum_line(file) in lines]:
+        _remove_files(directory, (*names, _CHECKSUMS))
+
+
+def _checksum_line(file: Path) -> bytes:
+    return os.fsencode(f"{file.name} {sha256(file.read_bytes()).hexdigest()}\n")
 
 
 def _remove_files(directory: Path, names: Sequence[str]) -> None:
@@ -345,6 +416,7 @@ def create_certificates(directory: Path) -> None:
         _create_certificate(path, "node", "holder", "-CA", "ca.crt", "-CAkey", "ca.key")
         _create_certificate(path, "client", "holder", "-CA", "ca.crt", "-CAkey", "ca.key")
         (path / "ca.key").unlink()
+        (path / _CHECKSUMS).write_bytes(b"".join(map(_checksum_line, path.iterdir())))
         directory.mkdir(mode=0o700, exist_ok=True)
         for file in path.iterdir():
             file.replace(directory / file.name)

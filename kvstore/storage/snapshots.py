@@ -169,6 +169,11 @@ def cluster_of_snapshots(vfs: Vfs, directory: Path) -> int:
         return read_header(file, path, cluster_id=None).cluster_id
 
 
+def is_snapshot_file(name: str) -> bool:
+    """Return whether a file has the name of a snapshot, or of an unfinished one."""
+    return name in {_MADE, _RECEIVED} or index_and_term(name) is not None
+
+
 def _list_snapshots(vfs: Vfs, directory: Path) -> list[tuple[tuple[int, int], str]]:
     """Return the points and names of the snapshots in `directory`, oldest first."""
     names = vfs.names(directory)

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
         CommandGroup as CommandGroup,
         Subcommand as Subcommand,
         discard_stdout as discard_stdout,
+        report_output_error as report_output_error,
     )
     from rpcgen_py.cmdline.progress_line import progress as progress
     from rpcgen_py.cmdline.tables import cell as cell, table as table

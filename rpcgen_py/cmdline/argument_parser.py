@@ -67,7 +67,10 @@ def did_you_mean(word: str, names: Iterable[str]) -> str:
     import difflib
 
     names_by_word = {name.lstrip("-"): name for name in names}
-    matches = difflib.get_close_matches(word.lstrip("-").lower(), names_by_word, n=1, cutoff=0.75)
+    word = word.lstrip("-").lower()
+    matches = difflib.get_close_matches(word, names_by_word, n=1, cutoff=0.75)
+    # A short word with swapped letters, such as "gte", is below the cutoff.
+    matches += [name for name in names_by_word if sorted(name) == sorted(word)]
     return f" (did you mean {names_by_word[matches[0]]}?)" if matches else ""
 
 
@@ -94,6 +97,7 @@ class OneLineErrorParser(argparse.ArgumentParser):
     option can change what an abbreviation means.
     If `expects_password` is set, errors do not quote stray words. An option that takes a PASSWORD
     sets it.
+    `extra_arguments_advice` is the hint for too many arguments.
     A usage error exits with the code `wrong_usage`. `commands` maps the names of subcommands to
     their parsers. If `systems` is set, the command works only on these systems.
     """
@@ -101,6 +105,7 @@ class OneLineErrorParser(argparse.ArgumentParser):
     replacements: Mapping[str, str] = {}
     advice = ""
     expects_password = False
+    extra_arguments_advice = ""
     wrong_usage: int = WRONG_USAGE
     systems = ""
 
@@ -205,7 +210,8 @@ class OneLineErrorParser(argparse.ArgumentParser):
         if unknown and self.expects_password:
             self.error(f"unrecognized arguments (not shown){_STRAY_WORD_ADVICE}")
         if unknown:
-            self.error(f"unrecognized arguments: {' '.join(unknown)}")
+            advice = self.extra_arguments_advice and f"; {self.extra_arguments_advice}"
+            self.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
         return options, unknown
 
     def _move_options_first(self, words: list[str]) -> list[str]:

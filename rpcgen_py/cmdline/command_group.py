@@ -52,7 +52,7 @@ class CommandGroup(NamedTuple):
     """A command with the text of its help, and its subcommands, whose modules are in `package`.
 
     A subclass can override `parser` and `format_help` to add options, and `run_command` to report
-    its own errors. `closed_pipe_code` is the exit code if the reader of the output closes the pipe.
+    its own errors.
     """
 
     name: str
@@ -60,7 +60,6 @@ class CommandGroup(NamedTuple):
     package: str
     commands: Mapping[str, Subcommand]
     examples: Sequence[str]
-    closed_pipe_code: int = EXIT_BROKEN_PIPE
 
     def run(self, arguments: Sequence[str] | None = None) -> int:
         """Run one subcommand and return its exit code. `arguments` default to `sys.argv`."""
@@ -81,13 +80,8 @@ class CommandGroup(NamedTuple):
         except OSError as error:
             if error.errno is None:  # an `RpcError`, which the subcommand should have handled
                 raise
-            discard_stdout()
-            if is_closed_pipe(error):
-                return self.closed_pipe_code
-            # Subcommands report errors of files and sockets themselves. The user chose where the
-            # output goes, so this is a usage error.
-            print(f"{program}: cannot write the output: {error.strerror}", file=sys.stderr)
-            return error_code
+            # Subcommands report errors of files and sockets themselves.
+            return report_output_error(program, error, error_code)
         except KeyboardInterrupt:
             code = EXIT_INTERRUPTED
         if code == EXIT_INTERRUPTED:
@@ -166,6 +160,18 @@ def _set_handlers(parser: OneLineErrorParser, module: ModuleType, function: str)
         _set_handlers(command, module, f"{function}_{name}")
     if not parser.commands:
         parser.set_defaults(run=getattr(module, function.replace("-", "_")), parser=parser)
+
+
+def report_output_error(program: str, error: OSError, code: int = EXIT_USAGE) -> int:
+    """Print why standard output cannot be written, and return the exit code `code`.
+
+    If the reader has closed the pipe, print nothing, and return 141, as for SIGPIPE.
+    """
+    discard_stdout()
+    if is_closed_pipe(error):
+        return EXIT_BROKEN_PIPE
+    print(f"{program}: cannot write the output: {error.strerror}", file=sys.stderr)
+    return code
 
 
 def is_closed_pipe(error: OSError) -> bool:

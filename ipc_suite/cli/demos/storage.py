@@ -86,6 +86,8 @@ def run_records(options: argparse.Namespace) -> int:
             if options.action == "lock-test":
                 return check_mutual_exclusion(file.path, options.key)
             return _run_action(file, options)
+    except BrokenPipeError:  # an error of the output, not of the file
+        raise
     except (IpcError, OSError) as error:
         problem = str(error) if isinstance(error, IpcError) else f"{path}: {error.strerror}"
         return print_error("records", problem, exit_code=2)
@@ -177,6 +179,8 @@ def run_mmapdb(options: argparse.Namespace) -> int:
             return _run_action(database, options)
     except IpcError as error:
         return print_error("mmapdb", str(error), exit_code=2)
+    except BrokenPipeError:  # an error of the output, not of the file
+        raise
     except OSError as error:
         return print_error("mmapdb", f"{path}: {error.strerror}", exit_code=2)
 

@@ -10,8 +10,9 @@ import pytest
 
 import kvstore
 from kvstore.cli.main import PROGRAM
-from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run
-from tests.network_namespaces import run_in_process
+from kvstore.cli.synced_directory import SyncedDirectory
+from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, run_at_terminal
+from tests.network_namespaces import command, run_in_process
 
 
 @pytest.fixture
@@ -67,6 +68,52 @@ def test_push_of_wrong_directory_deletes_nothing(kvd: Kvd, names: tuple[str, ...
     for name in names:
         Path(name).write_text("text")
     assert_refused(kvd, "sync c/ . --push --delete", "--delete would delete all of them")
+
+
+def test_push_asks_before_deleting_most_keys(kvd: Kvd, store: kvstore.Store) -> None:
+    for name in "abc":
+        store.put(f"most/{name}", "old")
+    Path("a").write_text("new")
+    line = "sync most/ . --push --delete"
+    assert_refused(kvd, line, "has no file for 2 of the 3 keys below most/; ")
+    assert run_at_terminal(b"n\n", f"--server={kvd.server}", *line.split()).returncode == 1
+    assert [item.value for item in store.range(prefix="most/")] == [b"old"] * 3
+    kvd.ctl(*line.split(), "--yes")
+    assert [item.value for item in store.range(prefix="most/")] == [b"new"]
+
+
+@pytest.mark.parametrize("mode", ["", "--atomic"])
+def test_other_cluster_does_not_delete_most_files(
+    kvd: Kvd, store: kvstore.Store, mode: str
+) -> None:
+    with SyncedDirectory("conf", 0o644, (-1, -1), overwrite=False) as directory:
+        update = directory.update_atomically if mode else directory.update
+        update(dict.fromkeys((b"a", b"b", b"c"), b"old"))
+        directory.state.cluster_id, directory.state.source = (
+            store.status().cluster_id ^ 1,
+            (b"", b"c/"),
+        )
+        directory.save()
+    line = f"sync c/ conf --once {mode}"
+    assert_refused(kvd, line, "would delete 2 of its 3 files; ")
+    assert Path("conf/b").exists()
+    kvd.ctl(*line.split(), "--yes")
+    assert not Path("conf/b").exists()
+
+
+def test_put_refuses_partly_read_file(kvd: Kvd, store: kvstore.Store) -> None:
+    Path("lines").write_text("c/a\nrest")
+    put = f"{command('kvctl')} --server={kvd.server} put"
+    result = run("sh", "-c", f"{{ read k; {put} $k; {put} $k -; {put} rest --file=-; }} <lines")
+    assert result.stderr.count("has been partly read") == 2
+    assert (item := store.get("rest")) is not None
+    assert item.value == b"rest"
+
+
+@pytest.mark.parametrize("value", ["-", "--"])
+def test_dashes_are_values_after_separator(kvd: Kvd, value: str) -> None:
+    kvctl("put", "--", "dash", value, server=kvd.server, stdin=b"input")
+    assert kvctl("get", "--raw", "dash", server=kvd.server).stdout == value.encode()
 
 
 def test_policy_needs_input(kvd: Kvd) -> None:

@@ -21,10 +21,24 @@ import pytest
 from kvstore.cli.exit_codes import ExitCode, SignalInterrupt
 from kvstore.engine.cluster.peers.cluster_key import make_key
 from kvstore.local_cluster import cluster as local_cluster
-from kvstore.local_cluster.directory import ClusterDirectory, ClusterError, LocalNode
+from kvstore.local_cluster.directory import (
+    ClusterDirectory,
+    ClusterError,
+    LocalNode,
+    create_certificates,
+)
 from kvstore.storage.directory import DirectoryLock
 from tests.kvstore.api.nfs.mounted import mount
-from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl, run_at_terminal, run_in_threads, within
+from tests.kvstore.cluster import (
+    KEY_FILE,
+    Kvd,
+    kvctl,
+    run_at_terminal,
+    run_in_threads,
+    started,
+    within,
+)
+from tests.network_namespaces import command, first_line
 from tests.ports import free_ports
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
@@ -198,9 +212,84 @@ def test_start_fails_if_port_is_taken(directory: Path, tmp_path: Path) -> None:
     assert cluster(directory, "stop").returncode == 0
     with Kvd(tmp_path / "other", port=int(node["server"].rpartition(":")[2])) as other:
         result = cluster(directory, "start")
-        assert (result.stdout, result.returncode) == (b"", ExitCode.UNAVAILABLE)
+        assert (result.stdout, result.returncode) == (b"false\n", ExitCode.UNAVAILABLE)
         assert f"port {other.port}: already in use; ".encode() in result.stderr
     assert cluster(directory, "start").returncode == 0
+
+
+@pytest.mark.slow
+def test_port_moves_cluster_away_from_another(directory: Path, tmp_path: Path) -> None:
+    """A cluster of one would stop if the moved nodes claimed its address."""
+    assert cluster(directory, "start", "-n", "3").returncode == 0
+    old = ClusterDirectory(directory).nodes()[0]
+    assert kvctl("--timeout=60", "put", "k", "v", server=old.address).returncode == 0
+    port = free_ports(3)[0]
+    assert b"run kvctl cluster stop first" in cluster(directory, "start", f"--port={port}").stderr
+    assert cluster(directory, "stop").returncode == 0
+    with Kvd(tmp_path / "other", port=old.port) as other:
+        result = cluster(directory, "start", f"--port={port}")
+        assert result.returncode == 0, result.stderr
+        assert kvctl("--timeout=60", "get", "k", server=f"localhost:{port}").stdout == b"v\n"
+        assert "cluster" not in other.stop().replace("a cluster of one", "")
+
+
+@pytest.mark.parametrize(
+    ("line", "output"),
+    [
+        ("cluster start --nodes=0", b"false\n"),
+        ("--bogus cluster start", b"false\n"),
+        ("cluster strat", b"false\n"),
+        ("clutser start", b"false\n"),
+        ("cluster stop --bogus", b""),
+        ("put cluster start --bogus", b""),
+    ],
+)
+def test_wrong_usage_of_start_fails_eval(line: str, output: bytes) -> None:
+    assert kvctl(*line.split()).stdout == output
+
+
+def test_help_of_start_does_not_fail_eval() -> None:
+    assert not kvctl("cluster", "start", "--help").stdout.endswith(b"false\n")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_start_that_waits_and_is_killed_fails_eval(directory: Path, number: int) -> None:
+    words = (command("kvctl"), "cluster", "start", f"--dir={directory}")
+    with ClusterDirectory(directory).locked(print), started(*words) as process:
+        assert "waiting for another kvctl" in first_line(process.stderr)
+        process.send_signal(number)
+        assert process.stdout.read() == "false\n"
+
+
+def test_wait_for_other_kvctl_obeys_timeout(directory: Path) -> None:
+    with ClusterDirectory(directory).locked(print):
+        assert b"in use by another kvctl" in cluster(directory, "start", "--timeout=0.1").stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commands", [["stop", "wipe --yes"], ["wipe --yes"]], ids=" ".join)
+def test_nodes_of_deleted_directory_are_found(directory: Path, commands: list[str]) -> None:
+    assert cluster(directory, "start", "-n", "1").returncode == 0
+    (node,) = ClusterDirectory(directory).nodes()
+    try:
+        shutil.rmtree(directory, ignore_errors=True)  # the node may be writing its files again
+        assert b"its nodes still run" in cluster(directory, "start").stderr
+        for line in commands:
+            assert cluster(directory, *line.split()).returncode == 0
+            assert node.pid() is None
+        assert not directory.exists()
+    finally:
+        node.stop(grace=60)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_wipe_keeps_replaced_certificate(directory: Path) -> None:
+    directory.mkdir()
+    ClusterDirectory(directory).create([9001])
+    create_certificates(directory / "tls")
+    (directory / "tls" / "node.key").write_text("mine")
+    assert cluster(directory, "wipe", "--yes").returncode == 0
+    assert [file.name for file in (directory / "tls").iterdir()] == ["node.key"]
 
 
 def test_failed_start_leaves_no_process(directory: Path) -> None:
@@ -245,11 +334,12 @@ def test_wipe_keeps_files_that_were_added(directory: Path) -> None:
     make_key(KEY_FILE)
     directory.mkdir()
     ClusterDirectory(directory).create([9001])
-    (directory / "tls").mkdir()
-    (directory / "node-1" / "data").mkdir()
-    names = ("lock", "node-1/backup", "node-1/data/backup", "tls/node.key")
+    names = ["lock", "no-rpcbind", "node-1/backup", "node-1/data/backup"]
+    names += ["node-1/data/wal/backup", "node-1/data/snapshots/old/backup"]
+    names += ["tls/ca.crt", "tls/node.crt", "tls/node.key", "tls/client.crt", "tls/client.key"]
     files = {directory / name for name in names}
     for file in files:
+        file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text("mine")
     result = cluster(directory, "wipe", "--yes")
     assert (result.returncode, f"kept {directory}/node-1, ".encode() in result.stderr) == (0, True)
@@ -340,10 +430,9 @@ def test_wipe_needs_confirmation(directory: Path) -> None:
 @pytest.mark.slow
 def test_concurrent_starts_create_one_cluster(directory: Path) -> None:
     results: list[Any] = []
-    run_in_threads(*[lambda: results.append(cluster(directory, "start", "-n", "1"))] * 3)
-    assert any(result.returncode == 0 for result in results)
-    for result in results:
-        assert result.returncode == 0 or b"in use by another kvctl" in result.stderr
+    words = ("start", "-n", "1", f"--port={free_ports(1)[0]}")
+    run_in_threads(*[lambda: results.append(cluster(directory, *words))] * 3)
+    assert [result.returncode for result in results] == [0] * 3, results
     assert len([state for state in states(directory) if state["role"] == "leader"]) == 1
 
 

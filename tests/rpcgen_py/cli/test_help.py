@@ -111,7 +111,7 @@ def test_options_of_similar_programs_get_advice(
 ) -> None:
     with pytest.raises(SystemExit):
         parse(line.split())
-    option = next(word for word in line.split() if word.startswith("-"))
+    option = next(word.partition("=")[0] for word in line.split() if word.startswith("-"))
     assert f": unknown option {option}; {message}" in capsys.readouterr().err
 
 
@@ -132,6 +132,12 @@ def test_unknown_commands_get_advice(
         main(line.split())
     problem = f"unknown command '{line.split(maxsplit=1)[0]}'"
     assert capsys.readouterr().err == f"rpcgen-py: {problem}; {advice}; see rpcgen-py --help\n"
+
+
+def test_call_with_several_values_gets_advice(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match=r"^2$"):
+        main(["call", "localhost", "calc.x", "ADD", "5", "3"])
+    assert "3; give one JSON value in quotes" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("words", [(), ("--help",), ("call", "--help")], ids=" ".join)

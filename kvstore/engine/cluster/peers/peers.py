@@ -48,18 +48,20 @@ class Peers:
         keepalive: float = 0.5,
         addresses: Mapping[int, str] | None = None,
         seeds: Iterable[str] = (),
+        known_addresses: Mapping[int, str] | None = None,
     ) -> None:
         """Send the messages of `node`, and a keepalive every `keepalive` seconds.
 
         `clock` returns nanoseconds of the boot clock. `addresses` are those of members without an
         address in the log, or of all members if the log is still empty. `seeds` are addresses at
-        which to search for members.
+        which to search for members. `known_addresses` are newer than those in any member's log.
         """
         self._rules = rules
         self._node = node
         self._clock = clock
         self._keepalive = keepalive
         self._addresses = dict(addresses or {})
+        self._known_addresses = known_addresses or {}
         self.calls = MemberCalls(rules.local_info.node, self._bulk_channel)
         self.check = self.calls.check  # a method of `OtherMembers`
         self._info_sync = MemberInfoSync(rules, node)
@@ -173,7 +175,8 @@ class Peers:
         if membership is None:
             return
         for info in membership.infos:
-            if info.address and self.feature_level(info.node) is None:
+            is_known = info.node in self._known_addresses
+            if info.address and not is_known and self.feature_level(info.node) is None:
                 self._try_address(info.node, info.address)
         self._node.replica.local_membership.compare(membership)
 
@@ -181,7 +184,7 @@ class Peers:
 
     def address(self, node_id: int) -> str:
         """Return a member's address from its last hello or from the log, or "" if it is unknown."""
-        address = self._addresses.get(node_id, "")
+        address = self._addresses.get(node_id) or self._known_addresses.get(node_id)
         member = self._rules.members.get(node_id)
         return address or (member.address if member is not None else "")
 
