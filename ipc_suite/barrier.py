@@ -36,7 +36,8 @@ from ipc_suite.kernel_objects import (
     unused_key,
 )
 from ipc_suite.mutex import POLL_INTERVAL
-from ipc_suite.named_object import HEADER_SIZE, NamedObject, PickledByName
+from ipc_suite.named_object import HEADER_SIZE, NamedObject
+from ipc_suite.pickling import PickledByName
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -131,7 +132,7 @@ class Barrier(PickledByName):
     Open it in each process that waits, and keep it open. If one of them closes it or dies, the
     others get `ClosedError` while they wait.
 
-    `mode` sets the permission bits, as in chmod. Other users pass the creator's uid as `owner`.
+    `mode` sets the permission bits, as in chmod. Several users pass the same `mode` and `owner`.
     """
 
     def __init__(

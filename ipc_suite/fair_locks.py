@@ -21,7 +21,8 @@ from ipc_suite.mutex import (
     acquire_timeout,
     held_locks,
 )
-from ipc_suite.named_object import NamedObject, PickledByName, display_name
+from ipc_suite.named_object import NamedObject, display_name
+from ipc_suite.pickling import PickledByName
 from ipc_suite.wait_queue import QUEUE_SIZE, WaitQueue
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class ReadWriteLock(PickledByName):
     First come, first served: adjacent readers in the queue read together, and nobody overtakes.
     So neither readers nor writers starve. In a coroutine, write `async with`.
 
-    `mode` sets the permission bits. Other users must pass the creator's user id as `owner`.
+    `mode` sets the permission bits. Several users pass the same `mode` and `owner`.
 
     If a signal handler raises (such as `KeyboardInterrupt`) just as a `with` block exits, the lock
     may stay held until the `except` block that catches the exception ends.
@@ -150,7 +151,7 @@ class FairSemaphore(PickledByName):
     own permit, and other tasks run while one waits.
 
     If a holder dies, its permit becomes free. If `size` is None, the semaphore must already exist.
-    `mode` sets the permission bits. Other users must pass the creator's user id as `owner`.
+    `mode` sets the permission bits. Several users pass the same `mode` and `owner`.
 
     If a signal handler raises (such as `KeyboardInterrupt`) just as the block of `pool.permit()`
     exits, the permit may stay held until the `except` block that catches the exception ends.

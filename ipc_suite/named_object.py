@@ -11,6 +11,9 @@ with `shm_open`. It holds a header and the memory that the users share:
 Each process that uses the object holds a lock on the file (`ofd_locks`), which the kernel releases
 when the process dies. If a process finds no other user, it recreates or removes the object.
 
+Users share an object by passing the same `owner` and a mode that lets them write. Whoever comes
+first creates the file, under the owner's UID.
+
 `list_objects` returns all objects of this user, and `clean` removes those that nobody uses.
 """
 
@@ -24,12 +27,13 @@ import stat
 import time
 from collections import defaultdict
 from contextlib import contextmanager, suppress
-from functools import partial
+from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, Self
 from weakref import ref
 
 from ipc_suite.errors import ClosedError, IpcError, ObjectExistsError, ObjectNotFoundError
+from ipc_suite.joint_objects import OTHERS_WRITE, check_single_owner, is_shared_by, open_joint_file
 from ipc_suite.kernel_objects import REMOVED, remove
 from ipc_suite.ofd_locks import (
     DescriptorOwner,
@@ -46,13 +50,12 @@ from ipc_suite.ofd_locks import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
 DIRECTORY: Final = Path("/dev/shm")  # noqa: S108 (where shm_open creates its files)
 HEADER_SIZE: Final = 4096
 MAX_NAME: Final = 100
 _MAGIC: Final = b"ipcobjs1"
-_Opened = TypeVar("_Opened")
 
 
 def object_path(kind: str, name: str, owner: int | None = None) -> Path:
@@ -113,6 +116,8 @@ class NamedObject(DescriptorOwner):
         *,
         mode: int = 0o600,
         owner: int | None = None,
+        only_owner_creates: bool = False,
+        is_endpoint: bool = False,
     ) -> Iterator[Self]:
         """Open an object of `size` bytes, or create it.
 
@@ -121,20 +126,29 @@ class NamedObject(DescriptorOwner):
         Other processes cannot open or remove it before the `with` block ends. The block has to
         initialise a new object. If it raises, the object is closed.
 
-        Only the owner can create an object. Raises `ObjectNotFoundError`, `ObjectExistsError` if
-        the object has a different size or access is denied, and `IpcError` if there is no
-        room.
+        If `mode` lets other users write, they can create the object, too, unless
+        `only_owner_creates`. Its name must then have one owner on the host. That does not apply if
+        it `is_endpoint` of a channel, whose clients choose the owner.
+
+        Raises `ObjectNotFoundError`, `ObjectExistsError` if the object has a different size or
+        owner or access is denied, and `IpcError` if there is no room.
         """
         path = object_path(kind, name, owner)
+        is_joint = bool(mode & OTHERS_WRITE) and not is_endpoint
+        joint_mode = mode if is_joint and not only_owner_creates else 0
+        create = size is not None and (_is_own(path) or bool(joint_mode))
         with fork_lock():
             if size is not None:
                 _remove_if_shared_with_others(path, mode)
             shared = cls(path)
             try:
-                shared.descriptor = descriptor = _open_locked(path, mode, create=size is not None)
+                descriptor = _open_locked(path, mode, create=create, joint_mode=joint_mode)
+                shared.descriptor = descriptor
                 shared.is_new = try_lock_exclusive(descriptor)
                 if shared.is_new:
-                    _initialize(path, descriptor, size, mode)
+                    if is_joint:
+                        check_single_owner(path)
+                    _initialize(path, descriptor, size if create else None, mode)
                 else:
                     _check_format(path, descriptor)
                     if size is not None:
@@ -270,44 +284,6 @@ class ReadOnlyNamedObject:
         self.close()
 
 
-class PickledByName:
-    """Base class of objects that can be pickled. Another process then opens them by name."""
-
-    _constructor: partial[Self]
-    _opener: int
-
-    def __new__(cls, *arguments: Any, **options: Any) -> Self:
-        """Save the arguments, so that another process can open the object."""
-        self = super().__new__(cls)
-        self._constructor = partial(cls, *arguments, **options)
-        self._opener = os.getuid()
-        return self
-
-    def __reduce__(self) -> tuple[Callable[..., Self], tuple[partial[Self], int]]:
-        return _open_by_name, (self._constructor, self._opener)
-
-    def __repr__(self) -> str:
-        options = [f"{name}={value!r}" for name, value in self._constructor.keywords.items()]
-        return f"{type(self).__name__}({', '.join([*map(repr, self._constructor.args), *options])})"
-
-
-def _open_by_name(constructor: partial[_Opened], user: int) -> _Opened:
-    """Reopen an object pickled by a process running as `user`, who is the default owner."""
-    if user != os.getuid() and constructor.keywords.get("owner") is None:
-        return constructor(owner=user)
-    return constructor()
-
-
-class NotPicklable:
-    """Base class of objects that only the process that opened them can use."""
-
-    def __reduce__(self) -> NoReturn:
-        raise TypeError(
-            f"{type(self).__name__}: cannot be passed to another process; pass the name, and open "
-            "it there"
-        )
-
-
 class ObjectInfo(NamedTuple):
     """Details of an object. `size` is in bytes; `users` holds the pids that have it open.
 
@@ -351,7 +327,14 @@ def clean(
 
 
 def _files(names: str = "*", kind: str = "*") -> list[Path]:
-    return sorted(DIRECTORY.glob(f"ipc_suite.{os.getuid()}.{kind}.{names}"))
+    """Return the files of the objects that this user owns, or has created for another owner."""
+    files = []
+    for path in sorted(DIRECTORY.glob(f"ipc_suite.*.{kind}.{names}")):
+        with suppress(OSError, ValueError):  # removed meanwhile, or no object
+            is_match = all(map(fnmatchcase, kind_and_name(path), (kind, names)))
+            if is_match and (_is_own(path) or path.lstat().st_uid == os.getuid()):
+                files.append(path)
+    return files
 
 
 def _additional_memory_size(file: BinaryIO) -> int:
@@ -408,10 +391,10 @@ def remove_unused(path: Path, *, min_age: float = 0.0, by_force: bool = False) -
             os.close(descriptor)
 
 
-def _open_locked(path: Path, mode: int, *, create: bool) -> int:
+def _open_locked(path: Path, mode: int, *, create: bool, joint_mode: int = 0) -> int:
     """Open `path` and lock byte 0, retrying if the file is removed in between."""
     while True:
-        descriptor = _open(path, mode, create=create)
+        descriptor = _open(path, mode, create=create, joint_mode=joint_mode)
         try:
             acquire_open_lock(descriptor)
             if os.fstat(descriptor).st_nlink:
@@ -422,11 +405,11 @@ def _open_locked(path: Path, mode: int, *, create: bool) -> int:
         os.close(descriptor)  # removed meanwhile
 
 
-def _open(path: Path, mode: int, *, create: bool) -> int:
+def _open(path: Path, mode: int, *, create: bool, joint_mode: int = 0) -> int:
+    """Open the owner's file, or that of a user with whom `joint_mode` shares the object."""
     owner = int(path.name.split(".")[1])
-    create = create and _is_own(path)
     try:
-        descriptor = open_file(path, mode, create=create)
+        descriptor = (open_joint_file if joint_mode else open_file)(path, mode, create=create)
     except FileNotFoundError:
         if create:  # this host has no such directory
             raise
@@ -438,16 +421,18 @@ def _open(path: Path, mode: int, *, create: bool) -> int:
         ) from None
     status = os.fstat(descriptor)
     # After seteuid(2), new files belong to the effective user rather than the real one.
-    if stat.S_ISREG(status.st_mode) and status.st_uid in {owner, os.geteuid()}:
+    is_trusted = status.st_uid in {owner, os.geteuid()} or is_shared_by(status, joint_mode)
+    if stat.S_ISREG(status.st_mode) and is_trusted:
         return descriptor
     os.close(descriptor)
     raise ObjectExistsError(
-        f"{display_name(path)}: user {status.st_uid} has a file there; use another name"
+        f"{display_name(path)}: user {status.st_uid} has a file there; to share it, pass the same "
+        "mode in all programs, or else use another name"
     )
 
 
 def _is_own(path: Path) -> bool:
-    """Return whether the object belongs to this user, who alone can create it."""
+    """Return whether the object has this user as its owner."""
     return int(path.name.split(".")[1]) == os.getuid()
 
 
@@ -460,7 +445,7 @@ def _remove_if_shared_with_others(path: Path, mode: int) -> None:
 
 def _initialize(path: Path, descriptor: int, size: int | None, mode: int) -> None:
     """Remove the old kernel objects, and fill the file with a new header and zeros."""
-    if size is None or not _is_own(path):
+    if size is None:
         raise ObjectNotFoundError(f"{display_name(path)}: no such object")
     _remove_kernel_objects(path, descriptor)
     with suppress(PermissionError):  # only its owner can change the mode

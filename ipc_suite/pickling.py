@@ -1,0 +1,77 @@
+"""Base classes that say how an object is passed to another process."""
+
+from __future__ import annotations
+
+import os
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
+
+from ipc_suite.errors import ObjectNotFoundError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from ipc_suite.named_object import NamedObject
+
+_Opened = TypeVar("_Opened", bound="PickledByName")
+
+
+class PickledByName:
+    """Base class of objects that can be pickled. Another process then opens them by name."""
+
+    _constructor: partial[Self]
+    _opener: int
+
+    def __new__(cls, *arguments: Any, **options: Any) -> Self:
+        """Save the arguments, so that another process can open the object."""
+        self = super().__new__(cls)
+        self._constructor = partial(cls, *arguments, **options)
+        self._opener = os.getuid()
+        return self
+
+    def __reduce__(self) -> tuple[Callable[..., Self], tuple[partial[Self], int]]:
+        return _open_by_name, (self._constructor, self._opener)
+
+    def _check_unpickled(self) -> None:
+        """Raise an error if the object that was pickled is gone, and a new one will not do."""
+
+    def __repr__(self) -> str:
+        options = [f"{name}={value!r}" for name, value in self._constructor.keywords.items()]
+        return f"{type(self).__name__}({', '.join([*map(repr, self._constructor.args), *options])})"
+
+
+class PickledWithData(PickledByName):
+    """Base class of objects whose data would be missing if unpickling created them again."""
+
+    _shared: NamedObject
+
+    def close(self) -> None:
+        """Stop using the object."""
+        raise NotImplementedError
+
+    def _check_unpickled(self) -> None:
+        if self._shared.is_new:
+            self.close()
+            raise ObjectNotFoundError(
+                f"{self!r}: all its users have closed it, so its data is gone; keep it open until "
+                "the new process has opened it"
+            )
+
+
+def _open_by_name(constructor: partial[_Opened], user: int) -> _Opened:
+    """Reopen an object pickled by a process running as `user`, who is the default owner."""
+    if user != os.getuid() and constructor.keywords.get("owner") is None:
+        constructor = partial(constructor, owner=user)
+    opened = constructor()
+    opened._check_unpickled()  # noqa: SLF001 (this function is part of the class)
+    return opened
+
+
+class NotPicklable:
+    """Base class of objects that only the process that opened them can use."""
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            f"{type(self).__name__}: cannot be passed to another process; pass the name, and open "
+            "it there"
+        )
