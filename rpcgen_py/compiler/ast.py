@@ -31,11 +31,15 @@ class Name:
 
 @dataclass(frozen=True, slots=True)
 class Number:
-    """A number. Hexadecimal and octal ones stand for a bit pattern, so 0xFFFFFFFF can mean -1."""
+    """A number. Hexadecimal and octal ones stand for a bit pattern, so 0xFFFFFFFF can mean -1.
+
+    In C code, `suffix` is the `u` or `l` after the digits.
+    """
 
     value: int
     position: Position
     is_bit_pattern: bool = False
+    suffix: str = ""
 
 
 @dataclass(frozen=True, slots=True)

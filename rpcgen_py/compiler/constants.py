@@ -9,10 +9,11 @@ A `%#define` can also contain C's `sizeof`. Its value is not computed for types 
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rpcgen_py.compiler import ast, ir
-from rpcgen_py.compiler.expressions import EvaluationError, evaluate, names_in
+from rpcgen_py.compiler.expressions import EvaluationError, evaluate, evaluate_in_c, names_in
 from rpcgen_py.compiler.passthrough import parse_c_type
 from rpcgen_py.compiler.symbols import Symbol
 
@@ -82,6 +83,14 @@ class Constants:
                 active.add(current)
                 stack.extend(pending)
         return self._values[symbol]
+
+    def evaluate_c_macro(self, name: str, table: Table) -> int | None:
+        """Return the value of a `%#define`, or None if it has none. That is no error."""
+        meaning = self._scope.find_c_macro(name, table)
+        if not isinstance(meaning, Symbol):
+            return meaning
+        node = ast.Const(name, "", meaning.position, is_define=True)
+        return self.evaluate_symbol(replace(meaning, node=node))
 
     def _dependencies(self, symbol: Symbol) -> list[Symbol]:
         """Return the symbols that the value of `symbol` depends on."""
@@ -159,7 +168,7 @@ class Constants:
             return value
 
         try:
-            return evaluate(expression, lookup)
+            return (evaluate_in_c if owner and owner.is_c_macro else evaluate)(expression, lookup)
         except EvaluationError as error:
             advice = f"; set it with -D {owner.name}=VALUE" if owner and error.depends_on_c else ""
             if not quiet:

@@ -48,6 +48,11 @@ ARITHMETIC: Final[dict[str, Callable[[int, int], int]]] = {
 }
 """The binary operators. As in C, division truncates towards zero."""
 
+_C_INTEGERS: Final = tuple(
+    range(start, start + 2**bits) for bits in (32, 64) for start in (-(2 ** (bits - 1)), 0)
+)
+"""int, unsigned, long and unsigned long. C converts two operands to the later of their types."""
+
 _ESCAPE: Final = re.compile(r"""\\([abfnrtv\\'"?]|[0-7]{1,3}|x[0-9a-fA-F]{1,2})?""")
 _ESCAPES: Final = dict(zip("abfnrtv\\'\"?", "\a\b\f\n\r\t\v\\'\"?", strict=True))
 
@@ -141,12 +146,10 @@ class _Parser:
 
 
 def _parse_number(token: Token) -> ast.Number:
-    text = token.text
-    if text[:2] in {"0x", "0X"}:
-        return ast.Number(int(text, 16), token.position, is_bit_pattern=True)
-    if text.startswith("0") and text != "0":
-        return ast.Number(int(text, 8), token.position, is_bit_pattern=True)
-    return ast.Number(int(text), token.position)
+    digits = token.text.lower().rstrip("ul")
+    base = 16 if digits.startswith("0x") else 8 if digits.startswith("0") and digits != "0" else 10
+    suffix = token.text[len(digits) :].lower()
+    return ast.Number(int(digits, base), token.position, is_bit_pattern=base != 10, suffix=suffix)
 
 
 def unescape(token: Token) -> str:
@@ -226,3 +229,48 @@ def _compute(expression: ast.Binary, left: int, right: int) -> int:
     if value.bit_length() > MAX_BITS:
         raise EvaluationError(expression, f"the value has more than {MAX_BITS} bits")
     return value
+
+
+def evaluate_in_c(
+    expression: ast.Expression, lookup: Callable[[ast.Name | ast.SizeOf], int]
+) -> int:
+    """Evaluate an expression like `evaluate`, but with C's integers of 32 and 64 bits."""
+
+    def compute(node: ast.Expression) -> tuple[int, int]:
+        """Return the value, and the index of its type in `_C_INTEGERS`."""
+        match node:
+            case ast.Number():
+                return node.value, _rank_of(node)
+            case ast.SizeOf():
+                return lookup(node), 3
+            case ast.Name():
+                value = lookup(node)
+                if node is not expression and value not in _C_INTEGERS[0]:
+                    message = f"'{node}' does not fit in an int, so its type in C is unknown"
+                    raise EvaluationError(node, message, depends_on_c=True)
+                return value, 0
+            case ast.Unary():
+                value, rank = compute(node.operand)
+                return _wrap({"-": -value, "+": value, "~": ~value}[node.op], rank), rank
+            case ast.Binary():
+                (left, rank), (right, right_rank) = compute(node.left), compute(node.right)
+                if node.op not in {"<<", ">>"}:
+                    rank = max(rank, right_rank)
+                elif not 0 <= right < (64 if rank > 1 else 32):
+                    raise EvaluationError(node, f"C does not define a shift by {right} bits here")
+                return _wrap(_compute(node, _wrap(left, rank), _wrap(right, rank)), rank), rank
+
+    return compute(expression)[0]
+
+
+def _rank_of(number: ast.Number) -> int:
+    """Return the index of a number's type in `_C_INTEGERS`."""
+    for rank in (1, 3) if "u" in number.suffix else range(4) if number.is_bit_pattern else (0, 2):
+        if number.value in _C_INTEGERS[rank] and (rank > 1 or "l" not in number.suffix):
+            return rank
+    raise EvaluationError(number, f"{number.value} is too large for C")
+
+
+def _wrap(value: int, rank: int) -> int:
+    values = _C_INTEGERS[rank]
+    return (value - values.start) % (values.stop - values.start) + values.start

@@ -22,6 +22,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pcpp
 
+from rpcgen_py.compiler.predefined_macros import (
+    COMPILER_MACRO,
+    GCC_VERSION_MACROS,
+    PLATFORM_MACROS,
+)
 from rpcgen_py.compiler.source import MAX_BYTES, Position, SourceFile
 
 if TYPE_CHECKING:
@@ -76,6 +81,11 @@ class Define:
     name: str
     position: Position
     tokens: tuple[RawToken, ...]
+
+    @property
+    def text(self) -> str:
+        """The expansion, with a space between tokens."""
+        return " ".join(token.text for token in self.tokens)
 
 
 @dataclass(slots=True)
@@ -256,9 +266,22 @@ class PreprocessorRun(pcpp.Preprocessor):
         msg = msg.strip()
         self._report.add(source.at_line(line), msg[:1].lower() + msg[1:])
 
+    def on_unknown_macro_in_expr(self, ident: str) -> int | None:
+        """Return the value that an undefined name has in `#if` for rpcgen, which runs gcc's cpp."""
+        if COMPILER_MACRO.fullmatch(ident):
+            self.report_here(f"'{ident}' depends on the C compiler; set it with -D {ident}=VALUE")
+        return int(PLATFORM_MACROS.get(ident, "0").rstrip("L"))
+
+    def on_unknown_macro_in_defined_expr(self, tok: pcpp.Token) -> int | None:
+        """Return whether cpp defines a name that the input does not."""
+        if tok.value in GCC_VERSION_MACROS:
+            return True
+        value = self.on_unknown_macro_in_expr(tok.value)
+        return None if value is None else bool(value)
+
     def on_file_open(self, is_system_include: bool, includepath: str) -> io.StringIO:
         """Open a file for pcpp. Raises OSError."""
-        includer = self._registered.get(self.source, self._input)
+        includer = self._registered.get(self.source or "", self._input)
         if not Path(includepath).is_file():
             raise FileNotFoundError(includepath)
         if self.include_depth > MAX_INCLUDE_DEPTH:

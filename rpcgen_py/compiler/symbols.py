@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from rpcgen_py.compiler import ast, ir
-from rpcgen_py.compiler.passthrough import c_constants_in, c_filters_in, c_types_in
+from rpcgen_py.compiler.passthrough import c_defines_in, c_filters_in, c_types_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -56,7 +56,8 @@ class Symbol:
 
     The `kind` of programs, versions and procedures is "number", since rpcgen also defines a
     constant with the number of each. The `node` of an enum member is its enum, and
-    `member_index` is its index there. For other symbols, `member_index` is -1.
+    `member_index` is its index there. For other symbols, `member_index` is -1. `is_c_macro` is true
+    for a `%#define`, which follows C's arithmetic.
     """
 
     kind: Kind
@@ -66,6 +67,7 @@ class Symbol:
     expression: ast.Expression | None
     position: Position
     member_index: int = -1
+    is_c_macro: bool = False
 
     @property
     def is_enum_member(self) -> bool:
@@ -89,10 +91,10 @@ class Table:
 
     `lifted` holds all definitions, as returned by `_lift`.
 
-    `c_constants` and `c_types` are defined in `%` lines. `c_alternatives` names the constants that
-    are defined more than once, as in the branches of `%#if` and `%#else`. `c_filters` are the types
-    for which the `%` lines declare an encoding function. `open_enums` are the names of the enums
-    that accept unknown values.
+    `c_defines` and `c_types` hold each definition of a name in `%` lines. There can be several, as
+    in the branches of `%#if` and `%#else`. `c_filters` are the types for which the `%` lines
+    declare an encoding function. `open_enums` are the names of the enums that accept unknown
+    values.
 
     `members` maps each enum to its members. Two enums may share a member name if the values agree,
     as Java tools allow. `shared_members` holds such pairs, whose values have yet to be compared.
@@ -112,15 +114,12 @@ class Table:
         self.shared_members: list[tuple[Symbol, Symbol]] = []
         self.possible_duplicates: list[tuple[Symbol, Symbol]] = []
         self.open_enums: set[str] = set()
-        c_constants = [
-            Symbol("constant", node.name, self, node, value, node.position)
-            for node, value in c_constants_in(module.percent)
-        ]
-        self.c_constants = {symbol.name: symbol for symbol in c_constants}
-        self.c_alternatives = {
-            symbol.name for symbol in c_constants if self.c_constants[symbol.name] is not symbol
-        }
-        self.c_types = dict(c_types_in(module.percent))
+        self.c_defines: dict[str, list[tuple[str, Position]]] = {}
+        for name, text, position in c_defines_in(module.percent):
+            self.c_defines.setdefault(name, []).append((text, position))
+        self.c_types: dict[str, list[ast.BuiltinType | ast.Name]] = {}
+        for name, type_ in c_types_in(module.percent):
+            self.c_types.setdefault(name, []).append(type_)
         self.c_filters = set(c_filters_in(module.percent))
         self.ir_names = self._choose_ir_names()
         self._unscoped: dict[tuple[str, ...], Symbol] = {}
@@ -164,6 +163,13 @@ class Table:
         for symbol in self.symbols.values():
             if symbol.kind in kinds:
                 yield symbol.name
+
+    def macro_names(self) -> Iterator[str]:
+        """Yield the names that are macros in the header that rpcgen writes."""
+        for name, (symbol, *_) in self._by_name.items():
+            node = symbol.node
+            if symbol.kind == "number" or (isinstance(node, ast.Const) and not node.is_define):
+                yield name
 
     def positions(self) -> Iterator[tuple[tuple[str, ...], Position]]:
         """Yield a key and the position in the source for each definition and each of its parts.
