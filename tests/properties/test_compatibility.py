@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
-from rpcgen_py.cli.diff import Comparison
+from rpcgen_py.cli.comparison import Comparison
 from rpcgen_py.compiler import ir, recursion
 from rpcgen_py.compiler.diagnostics import Report
 from rpcgen_py.compiler.frontend import load

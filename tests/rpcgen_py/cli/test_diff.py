@@ -106,6 +106,11 @@ def test_include_directory_comes_from_revision(run: Run) -> None:
     assert out == "sub/common.x:1:16: name: string<8> became string<4>\n"
 
 
+def test_define_in_percent_line_is_compared(run: Run) -> None:
+    write({"old.x": "%#define FULL 1", "new.x": "%#define FULL 2"})
+    assert run("diff old.x new.x")[:2] == (1, "new.x:1:1: FULL: value 1 became 2\n")
+
+
 @pytest.mark.usefixtures("repository")
 def test_moved_files_are_compared(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("api.x").unlink()
@@ -215,12 +220,16 @@ def test_moved_file_is_not_mistaken_for_another(run: Run, other: str) -> None:
 
 
 @pytest.mark.usefixtures("repository")
-def test_merged_file_is_compared(run: Run) -> None:
+def test_deleted_or_merged_file_is_compared(run: Run) -> None:
     program = "program Q { version W { int F(int) = 1; } = 1; } = 9;"
     write({"b.x": program})
     commit()
     Path("b.x").unlink()
-    assert run("diff --against git:HEAD api.x").code == 0  # b.x is not its concern
+    removed = "HEAD:b.x:1:29: Q.W.F: procedure 1 of version 1 of program 0x9 removed\n"
+    assert run("diff --against git:HEAD *.x")[:2] == (1, removed)
+    write({"elsewhere/c.x": program})
+    assert run("diff --against git:HEAD *.x").code == 0  # moved to a file that is not named
+    Path("elsewhere/c.x").unlink()
     write({"api.x": OLD + program})
     assert run("diff --against git:HEAD api.x").code == 0
     write({"api.x": OLD + program.replace("int F", "hyper F")})

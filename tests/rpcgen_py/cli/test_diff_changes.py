@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 import pytest
 
 from rpcgen_py import Server, connect
-from rpcgen_py.cli.diff import Comparison
+from rpcgen_py.cli.comparison import Comparison
 from rpcgen_py.compiler.frontend import load
 from rpcgen_py.dynamic.names import find_type
 from rpcgen_py.runtime.errors import (
@@ -43,7 +43,7 @@ def load_text(tmp_path: Path) -> LoadText:
     def load_next(text: str, *, open_enums: bool = False) -> ir.Unit:
         path = tmp_path / next(names)
         path.write_text(text)
-        return load([path], open_enums=open_enums)
+        return load([path], open_enums=open_enums, c_defines=True)
 
     return load_next
 
@@ -325,6 +325,15 @@ def test_null_procedure_may_be_removed(
 
 CODES = "const OK = 0; const BUSY = 1;"
 
+ENUM = "enum e {{ {}, {} }};"
+
+SWAPPED = (
+    "e.{}: has the value of OK; check that it means the same; "
+    "e.{}: has the value of BUSY; check that it means the same"
+)
+
+TWO_PROCEDURES = "program P {{ version V {{ void {}(int) = 1; void {}(int) = 2; }} = 1; }} = 1;"
+
 USES_A = STRUCT_A + "program P { version V { void F(a) = 1; } = 1; } = 1;"
 
 TWO_PROGRAMS = """
@@ -339,9 +348,34 @@ ARMS = "union t switch (int kind) {{ case {}: int meters; case {}: int feet; }};
     ("old", "new", "expected"),
     [
         (CODES, "const OK = 1; const BUSY = 0;", "OK: value 0 became 1; BUSY: value 1 became 0"),
-        (CODES, "const FINE = 0; const BUSY = 1; const DENIED = 2;", ""),
+        (CODES, "const FINE = 0; const BUSY = 1; const DENIED = 2;", "OK: removed"),
+        (CODES, "const JOB_BUSY = 0; const JOB_OK = 1;", "OK: removed; BUSY: removed"),
+        (CODES, "const BUSY = 1;\n%#define OK 0", ""),
+        ("%#define FULL 1", "%#define FULL 2", "FULL: value 1 became 2"),
+        ("%#define FULL 1", "%#define FULL (2 - 1)", ""),
+        ("%#define FULL 1", "", "FULL: removed"),
+        (
+            "%#define FULL (int) 1",
+            "%#define FULL (int) 2",
+            "FULL: value '(int) 1' became '(int) 2'",
+        ),
+        (f"{CODES}\n%#define FULL BUSY", f"{CODES}\n%#define FULL OK", "FULL: value 1 became 0"),
+        (ENUM.format("OK", "BUSY"), ENUM.format("JOB_OK", "JOB_BUSY"), ""),
+        (ENUM.format("OK", "BUSY"), ENUM.format("FINE", "BUSY"), ""),
+        (
+            ENUM.format("OK", "BUSY"),
+            ENUM.format("JOB_BUSY", "JOB_OK"),
+            SWAPPED.format("JOB_BUSY", "JOB_OK"),
+        ),
+        (ENUM.format("OK", "BUSY"), ENUM.format("LATER", "FINE"), SWAPPED.format("LATER", "FINE")),
+        (TWO_PROCEDURES.format("GET", "DROP"), TWO_PROCEDURES.format("JOB_GET", "JOB_DROP"), ""),
+        (
+            TWO_PROCEDURES.format("GET", "DROP"),
+            TWO_PROCEDURES.format("JOB_DROP", "JOB_GET"),
+            "P.V.GET: number 1 became 2; P.V.DROP: number 2 became 1",
+        ),
         (CODES, "const FINE = 2; const BUSY = 1;", "OK: removed"),
-        ("const A = 0; const B = 0;", "const C = 0; const D = 1;", "A: removed"),
+        ("const A = 0; const B = 0;", "const C = 0; const D = 1;", "A: removed; B: removed"),
         ("#define OK 0", "#define OK 1", "OK: value 0 became 1"),
         (STRUCT_A + "struct b { a y; };", "struct d { c y; }; struct c { int x; };", ""),
         (STRUCT_A, "struct c { hyper x; };", "a: removed"),
