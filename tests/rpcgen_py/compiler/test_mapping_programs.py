@@ -11,6 +11,7 @@ import pytest
 
 from rpcgen_py.runtime.errors import ProcedureUnavailableError, XdrError
 from rpcgen_py.runtime.program import Procedure, Program, Version
+from rpcgen_py.runtime.server_core import ServerCore
 from tests.rpcgen_py.compiler.compiling import covers_mapping_rows
 
 if TYPE_CHECKING:
@@ -19,6 +20,17 @@ if TYPE_CHECKING:
     from tests.rpcgen_py.conftest import CompileText
 
 pytestmark = pytest.mark.core
+
+
+@pytest.mark.parametrize("base", ["VServer", "VAsyncServer"])
+@pytest.mark.parametrize("name", ["add", "Add", "add_1", "add_1_svc"])
+def test_misnamed_method_is_rejected(compile_text: CompileText, base: str, name: str) -> None:
+    module = compile_text("program P { version V { int ADD(int) = 1; } = 1; } = 0x20000511;")
+    misnamed = type("Adder", (getattr(module, base),), {name: lambda *_: 0})
+    with pytest.raises(TypeError, match=rf"Adder\.{name}: no call reaches .* rename it to ADD"):
+        ServerCore().add(misnamed())
+    ServerCore().add(type("Adder", (misnamed,), {"ADD": lambda *_: 0})())
+    ServerCore().add(type("Adder", (getattr(module, base),), {name: 0})())
 
 
 @covers_mapping_rows("any name")

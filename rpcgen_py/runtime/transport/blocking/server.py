@@ -156,8 +156,8 @@ class Server:
         """Serve a program version with an instance of your subclass of its generated server class.
 
         `program` replaces the number of the `.x` file, for numbers that are chosen at run time.
-        Raises ValueError if the version is already served, and TypeError for a class or an asyncio
-        handler.
+        Raises ValueError if the version is already served, and TypeError for a class, an asyncio
+        handler, or a method such as `add` or `add_1_svc` in place of `ADD`.
         """
         if isinstance(handler, GeneratedAsyncServer):
             raise TypeError(f"{type(handler).__name__} is for asyncio: serve it by AsyncServer")
