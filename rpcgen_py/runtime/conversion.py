@@ -1,4 +1,4 @@
-"""Conversion of values that users pass for arrays.
+"""Conversion of values that users pass for arrays and characters.
 
 Generated classes store an array as a tuple, and an array of `char` as `bytes`. Their constructors
 also accept lists and strings, and convert them with these functions. That way, the value you send
@@ -50,6 +50,24 @@ def to_chars(value: Any, size: int, encoding: str = "utf-8") -> bytes:
         raise XdrError(unencodable(error, encoding)) from None
     except (TypeError, ValueError):
         raise XdrError(f"expected bytes or a str, not {value!r:.40}") from None
+
+
+def to_char(value: Any, encoding: str = "utf-8", *, signed: bool) -> int:
+    """Convert one character to its number. Return other values unchanged. Raises `XdrError`."""
+    if not isinstance(value, str | bytes):
+        return value  # type: ignore[no-any-return]  # the encoder checks it
+    data = to_chars(value, 0, encoding)
+    if len(data) != 1:
+        raise XdrError(f"{value!r:.40} has {len(data)} bytes, but a char has one")
+    return int.from_bytes(data, signed=signed)
+
+
+def text_of(chars: bytes, encoding: str = "utf-8") -> str:
+    """Return the text in an array of `char` as C reads it: up to the first NUL.
+
+    C often leaves old bytes after the NUL. Invalid bytes become surrogates, as in strings.
+    """
+    return chars.partition(b"\0")[0].decode(encoding, "surrogateescape")
 
 
 def to_tuple(items: Any, convert: Callable[[Any], Any] | None = None) -> tuple[Any, ...]:

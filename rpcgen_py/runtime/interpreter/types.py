@@ -14,6 +14,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from rpcgen_py import xdr_types as xdr
+from rpcgen_py.runtime.conversion import to_char
 from rpcgen_py.runtime.errors import XdrError
 from rpcgen_py.runtime.xdr import MAX_DEPTH, MAX_EMPTY
 
@@ -189,6 +190,14 @@ def to_integer(integer: xdr.Integer, number: int, path: Path) -> int:
     if not lowest_accepted <= number <= highest_accepted:
         raise problem(f"{number} is not in {lowest_accepted} … {highest_accepted}", path)
     return number if lowest <= number <= highest else (number - lowest) % size + lowest
+
+
+def char_number(char: xdr.Integer, text: str | bytes, path: Path) -> int:
+    """Return the number of one character. Raises `XdrError`."""
+    try:
+        return to_char(text, char.encoding, signed=char.signed)
+    except XdrError as error:
+        raise problem(error.detail, path) from None
 
 
 def enum_values(enum: xdr.Enum) -> frozenset[int]:
