@@ -53,7 +53,8 @@ class Comparison:
         self._differences.add((position.source.name, position.line, position.column, text))
 
     def _compare_procedures(self) -> None:
-        old_procedures, new_procedures = _procedures(self._old), _procedures(self._new)
+        old_procedures = dict(_declarations(self._old))
+        new_procedures = dict(_declarations(self._new))
         old_numbers = {str(old): numbers for numbers, old in old_procedures.items()}
         new_numbers = {
             (program, version, new.procedure.name): number
@@ -71,13 +72,16 @@ class Comparison:
             for name, new_name in _renames(old_part, new_part).items():
                 new_numbers[key[0], key[1], name] = new_part[new_name]
         new_versions = versions_of(self._new)
-        for (program, version, number), old in old_procedures.items():
-            new = new_procedures.get((program, version, number))
+        # Two programs can have the same numbers, so prefer a procedure that also has the same name.
+        unchanged = {(numbers, str(new)): new for numbers, new in _declarations(self._new)}
+        for (program, version, number), old in _declarations(self._old):
+            same = unchanged.get(((program, version, number), str(old)))
+            new = same or new_procedures.get((program, version, number))
             path = _path(self._old, old)
             new_number = new_numbers.get((program, version, old.procedure.name), number)
             name = f"procedure {number} of version {version} of program {program:#x}"
             is_null = not number and not _arguments(old) and old.procedure.result == ir.Void()
-            if new_number != number:
+            if new_number != number and not same:
                 self._report(path, f"number {number} became {new_number}", self._old)
             elif new is not None:
                 path = _path(self._new, new)
@@ -227,10 +231,10 @@ def definitions_of(unit: ir.Unit, kind: type | UnionType) -> list[ir.Ref]:
     ]
 
 
-def _procedures(unit: ir.Unit) -> dict[tuple[int, ...], QualifiedProcedure]:
-    """Return all procedures, also those of included files, by their three numbers."""
+def _declarations(unit: ir.Unit) -> list[tuple[tuple[int, ...], QualifiedProcedure]]:
+    """Return all procedures, also those of included files, each after its three numbers."""
     declarations = procedures(replace(unit, inputs=tuple(reversed(unit.modules))))
-    return {tuple(part.number for part in item.parts()): item for item in declarations}
+    return [(tuple(part.number for part in item.parts()), item) for item in declarations]
 
 
 def _path(unit: ir.Unit, declaration: QualifiedProcedure) -> tuple[str, ...]:
@@ -240,7 +244,7 @@ def _path(unit: ir.Unit, declaration: QualifiedProcedure) -> tuple[str, ...]:
 
 def versions_of(unit: ir.Unit) -> set[tuple[int, ...]]:
     """Return the numbers of the program and the version, for each version."""
-    return {numbers[:2] for numbers in _procedures(unit)}
+    return {numbers[:2] for numbers, _ in _declarations(unit)}
 
 
 def _constants(unit: ir.Unit) -> dict[str, tuple[str, int | str]]:

@@ -355,6 +355,11 @@ ARMS = "union t switch (int kind) {{ case {}: int meters; case {}: int feet; }};
         ("%#define FULL 1", "%#define FULL (2 - 1)", ""),
         ("%#define FULL 1", "", "FULL: removed"),
         (
+            TWO_PROGRAMS.format(1, 1),
+            TWO_PROGRAMS.format(1, 1).replace("GET(int)", "GET(hyper)"),
+            "P.V.GET.argument 1: int became hyper",
+        ),
+        (
             "%#define FULL (int) 1",
             "%#define FULL (int) 2",
             "FULL: value '(int) 1' became '(int) 2'",
