@@ -60,17 +60,11 @@ class Comparison:
             (program, version, new.procedure.name): number
             for (program, version, number), new in new_procedures.items()
         }
-        for key in versions_of(self._old):
-            old_part, new_part = (
-                {
-                    item.procedure.name: numbers[2]
-                    for numbers, item in side.items()
-                    if numbers[:2] == key
-                }
-                for side in (old_procedures, new_procedures)
-            )
+        new_by_version = _numbers_by_version(new_procedures)
+        for key, old_part in _numbers_by_version(old_procedures).items():
+            new_part = new_by_version.get(key, {})
             for name, new_name in _renames(old_part, new_part).items():
-                new_numbers[key[0], key[1], name] = new_part[new_name]
+                new_numbers[*key, name] = new_part[new_name]
         new_versions = versions_of(self._new)
         # Two programs can have the same numbers, so prefer a procedure that also has the same name.
         unchanged = {(numbers, str(new)): new for numbers, new in _declarations(self._new)}
@@ -235,6 +229,16 @@ def _declarations(unit: ir.Unit) -> list[tuple[tuple[int, ...], QualifiedProcedu
     """Return all procedures, also those of included files, each after its three numbers."""
     declarations = procedures(replace(unit, inputs=tuple(reversed(unit.modules))))
     return [(tuple(part.number for part in item.parts()), item) for item in declarations]
+
+
+def _numbers_by_version(
+    declarations: Mapping[tuple[int, ...], QualifiedProcedure],
+) -> dict[tuple[int, int], dict[str, int]]:
+    """Return the names and numbers of the procedures, for each program and version number."""
+    versions: dict[tuple[int, int], dict[str, int]] = {}
+    for (program, version, number), declaration in declarations.items():
+        versions.setdefault((program, version), {})[declaration.procedure.name] = number
+    return versions
 
 
 def _path(unit: ir.Unit, declaration: QualifiedProcedure) -> tuple[str, ...]:
