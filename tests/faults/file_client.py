@@ -131,15 +131,17 @@ class FileClient(Recorder):
 
     def _call(self, name: str, argument: Any, change: tuple[str, Action] | None = None) -> Any:
         """Retry until a node replies definitively. Record failed attempts as possible changes."""
-        end = time.monotonic() + TIMEOUT
+        end, is_repeated = time.monotonic() + TIMEOUT, False
         while (start := time.monotonic()) < end:
             try:
                 reply = getattr(self._connection(), f"NFSPROC3_{name}")(argument)
                 if reply.status not in TEMPORARY:
                     return reply
+                is_repeated = not is_repeated  # after a failover, a node asks for one repetition
             except RpcError:
-                pass
-            self._disconnect()
+                is_repeated = False
+            if not is_repeated:
+                self._disconnect()
             if change is not None:
                 self._add(*change, start, NEVER)
             self._stopped.wait(ERROR_PAUSE)

@@ -8,6 +8,6 @@
                                         ├─► attributes          such as inode numbers
                                         └─► store ──► KvService, engine
 
-`names` converts keys to file names and back. All acknowledged changes are in the store, so clients
-can fail over to another node.
+`names` converts keys to file names and back. `error_handling` wraps each procedure. All
+acknowledged changes are in the store, so clients can fail over to another node.
 """

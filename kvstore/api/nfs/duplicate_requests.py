@@ -22,9 +22,9 @@ from msgspec.structs import asdict
 from kvstore._generated import kv, nfs3
 from kvstore.api.nfs import attributes, names
 from kvstore.api.nfs.directories import BoundedDict
-from kvstore.api.nfs.late_calls import ArrivedCall
+from kvstore.api.nfs.late_calls import ArrivedCall, client_id
 from kvstore.api.nfs.store import compare, put
-from kvstore.api.nfs.write_back_cache import CachedFile, NfsError, client_id
+from kvstore.api.nfs.write_back_cache import CachedFile, NfsError
 from kvstore.mvcc.keyspace import prefix_end
 from kvstore.service.procedures import single_key_range
 
@@ -106,16 +106,13 @@ class ChangeReplyCache:
         """Apply a call's change in one transaction. `creates` is the path that it creates.
 
         Return the revision, or 0 if a comparison failed. Raises `NfsError` if an earlier attempt
-        already applied the change. `find_result` then returns the result. Raises the error of
-        `check_is_current`.
+        already applied the change. `find_result` then returns the result.
         """
         compares, value = tuple(compares), call.digest + creates
         record = self._known_records.get(call.record_key) or await self._read(
             call, is_confirmed=True
         )
         while not _created_file(call, record):
-            # A later call of the client may have replaced the record of this one.
-            call.check_is_current(record.revision)
             revision_check = compare(single_key_range(call.record_key), record.revision)
             revision = await self._store.change(
                 call, *operations, put(call.record_key, value), compares=(*compares, revision_check)

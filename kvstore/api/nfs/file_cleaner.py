@@ -67,6 +67,7 @@ class FileCleaner:
                 if monotonic() > self._next_cleanup:
                     self._next_cleanup = monotonic() + _PAUSE
                     await self._volume.renames.finish_renames()
+                    await self._volume.fences.delete_oldest()
                     # A list, because `any` would skip the other kinds after the first success.
                     if any([await self._delete_unneeded(kind) for kind in self._positions]):
                         self._next_cleanup = 0.0

@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
-from functools import partial, wraps
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore._generated import kv, nfs3, nlm4
 from kvstore.api.nfs import names
-from kvstore.api.nfs.duplicate_requests import change_call
+from kvstore.api.nfs.error_handling import handle_change, handle_errors
 from kvstore.api.nfs.file_cleaner import FileCleaner
 from kvstore.api.nfs.handles import fileid_in
+from kvstore.api.nfs.late_calls import ClientConnection
 from kvstore.api.nfs.store import VolumeStore
 from kvstore.api.nfs.volume import Volume
 from kvstore.api.nfs.write_back_cache import CachedFile, NfsError
-from kvstore.mvcc.command_results import RequestError
 from kvstore.service.policy import log_denial
 from rpcgen_py import linked_list
 from rpcgen_py.errors import AuthStat
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable
 
     from kvstore.api.nfs.directories import DirectoryEntry
     from kvstore.api.nfs.duplicate_requests import ChangeCall
@@ -31,25 +28,7 @@ if TYPE_CHECKING:
     from rpcgen_py import Context, Identity
     from rpcgen_py import Procedure as AnyProcedure
 
-    Procedure = Callable[[Any, Any, Any], Coroutine[Any, Any, Any]]
-
 Status: Final = nfs3.nfsstat3
-
-_STATUS_FOR_CODE: Final = {
-    kv.KV_DENIED: Status.NFS3ERR_ACCES,
-    kv.KV_INVALID: Status.NFS3ERR_INVAL,
-    kv.KV_TOO_LARGE: Status.NFS3ERR_FBIG,
-    kv.KV_NO_SPACE: Status.NFS3ERR_NOSPC,
-    kv.KV_COMPACTED: Status.NFS3ERR_BAD_COOKIE,
-    kv.KV_FUTURE_REVISION: Status.NFS3ERR_BAD_COOKIE,  # the store was restored from a backup
-    kv.KV_FAILED: Status.NFS3ERR_IO,
-    kv.KV_STALE: Status.NFS3ERR_JUKEBOX,  # only the client knows if it still wants the change
-}
-"""The NFS status for each error code that the node does not retry."""
-
-_RETRY_TIMEOUT: Final = 4.0
-"""Seconds for which the node retries a rejected call itself. A client would wait 5 s to retry."""
-_RETRY_PAUSE: Final = 0.05
 
 _AUTH_SYS: Final = 1
 _KRB5, _KRB5I, _KRB5P = 390003, 390004, 390005
@@ -87,79 +66,6 @@ _MAX_CACHED_ATTRIBUTES: Final = 10_000
 """Maximum number of files whose attributes are cached."""
 
 
-def _record_arrival(procedure: Procedure) -> Procedure:
-    """Give a procedure an `ArrivedCall` as its context, which stays the same in all retries."""
-
-    @wraps(procedure)
-    async def run(self: NfsService, arg: Any, context: Context) -> Any:
-        return await procedure(self, arg, self.volume.make_caller(context))
-
-    return run
-
-
-def _handle_errors(
-    make_failure: Callable[..., Any], *fields: Any
-) -> Callable[[Procedure], Procedure]:
-    """Turn `NfsError` and `RequestError` into the reply `make_failure(status, *fields)`."""
-
-    def decorate(procedure: Procedure) -> Procedure:
-        @wraps(procedure)
-        async def run(self: Any, arg: Any, context: Context) -> Any:
-            try:
-                return await procedure(self, arg, context)
-            except NfsError as error:
-                return make_failure(error.status, *fields)
-            except RequestError as error:
-                retry = partial(procedure, self, arg, context)
-                return await _retry_call(error, retry, lambda status: make_failure(status, *fields))
-
-        return run
-
-    return decorate
-
-
-def _replay_result(make_reply: Callable[..., Any]) -> Callable[[Procedure], Procedure]:
-    """Make a retransmitted call return the original result, even on another node.
-
-    The procedure gets a `ChangeCall` as its context. `make_reply` converts the file or directory
-    that it returns to a reply.
-    """
-
-    def decorate(procedure: Procedure) -> Procedure:
-        @wraps(procedure)
-        async def run(self: NfsService, arg: Any, context: ArrivedCall) -> Any:
-            call = change_call(context, arg)
-            try:
-                file = await procedure(self, arg, call)
-            except NfsError:
-                file = await self.volume.replies.find_result(call)
-                if file is None:
-                    raise
-            return make_reply(self, context, file)
-
-        return run
-
-    return decorate
-
-
-async def _retry_call(
-    error: RequestError,
-    retry: Callable[[], Coroutine[Any, Any, Any]],
-    make_failure: Callable[[nfs3.nfsstat3], Any],
-) -> Any:
-    """Retry a call on the client's behalf after a transient error, and return the result."""
-    deadline = monotonic() + _RETRY_TIMEOUT
-    while error.code not in _STATUS_FOR_CODE and monotonic() < deadline:
-        await asyncio.sleep(_RETRY_PAUSE)
-        try:
-            return await retry()
-        except NfsError as nfs_error:
-            return make_failure(nfs_error.status)
-        except RequestError as latest_error:
-            error = latest_error
-    return make_failure(_STATUS_FOR_CODE.get(error.code, Status.NFS3ERR_JUKEBOX))
-
-
 def check_encryption(
     identity: Identity, procedure: AnyProcedure[..., Any], *, needs_encryption: bool
 ) -> int | None:
@@ -188,7 +94,7 @@ class MountService(nfs3.MOUNT_V3AsyncServer):
         if has_kerberos:
             self._kerberos = (_KRB5P,) if needs_encryption else (_KRB5P, _KRB5I, _KRB5)
 
-    @_handle_errors(lambda status: nfs3.mountres3_default(_mount_status(status)))
+    @handle_errors(lambda status: nfs3.mountres3_default(_mount_status(status)))
     async def MOUNTPROC3_MNT(self, arg: str, context: Context) -> Any:
         """Return the file handle of a directory, and the flavors that clients may use.
 
@@ -337,13 +243,12 @@ class NfsService(nfs3.NFS_V3AsyncServer):
         )
         return nfs3.wcc_data(nfs3.pre_op_attr_FALSE(), attributes)
 
-    @_handle_errors(nfs3.GETATTR3res_default)
+    @handle_errors(nfs3.GETATTR3res_default)
     async def NFSPROC3_GETATTR(self, arg: nfs3.nfs_fh3, context: Context) -> Any:
         file = await self.volume.find(context, arg.data)
         return nfs3.GETATTR3res_NFS3_OK(self._show_attributes(context, arg.data, file).attributes)
 
-    @_record_arrival
-    @_handle_errors(nfs3.SETATTR3res, _NO_WCC_DATA)
+    @handle_change(nfs3.SETATTR3res, _NO_WCC_DATA)
     async def NFSPROC3_SETATTR(self, arg: nfs3.SETATTR3args, context: ArrivedCall) -> Any:
         """Change the size, the modification time and the executable bit.
 
@@ -373,7 +278,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
         )
         return nfs3.SETATTR3res(Status.NFS3_OK, self._wcc_data(context, handle, file))
 
-    @_handle_errors(nfs3.ACCESS3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.ACCESS3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_ACCESS(self, arg: nfs3.ACCESS3args, context: Context) -> Any:
         file = await self.volume.find(context, arg.object.data)
         may_read, may_write = self.volume.rights(context, file.path)
@@ -389,7 +294,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
 
     # ------------------------------------------------------------------ files
 
-    @_handle_errors(nfs3.READ3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.READ3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_READ(self, arg: nfs3.READ3args, context: Context) -> Any:
         handle, start, end = arg.file.data, arg.offset, arg.offset + arg.count
         file = await self.volume.read(context, handle, is_first_part=not start)
@@ -399,8 +304,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             nfs3.READ3resok(self._attributes(handle, file), len(data), end >= len(value), data)
         )
 
-    @_record_arrival
-    @_handle_errors(nfs3.WRITE3res_default, _NO_WCC_DATA)
+    @handle_change(nfs3.WRITE3res_default, _NO_WCC_DATA)
     async def NFSPROC3_WRITE(self, arg: nfs3.WRITE3args, context: ArrivedCall) -> Any:
         handle, data, how = arg.file.data, arg.data[: arg.count], nfs3.stable_how
         file = await self.volume.find(context, handle)
@@ -416,8 +320,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             )
         )
 
-    @_record_arrival
-    @_handle_errors(nfs3.COMMIT3res_default, _NO_WCC_DATA)
+    @handle_change(nfs3.COMMIT3res_default, _NO_WCC_DATA)
     async def NFSPROC3_COMMIT(self, arg: nfs3.COMMIT3args, context: ArrivedCall) -> Any:
         handle, write_cache = arg.file.data, self.volume.write_cache
         file = await self.volume.find(context, handle)
@@ -436,9 +339,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             )
         )
 
-    @_record_arrival
-    @_handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
-    @_replay_result(_creation_reply)
+    @handle_change(nfs3.CREATE3res_default, _NO_WCC_DATA, make_reply=_creation_reply)
     async def NFSPROC3_CREATE(self, arg: nfs3.CREATE3args, context: ChangeCall) -> Any:
         directory = await self.volume.find(context, arg.where.dir.data)
         how = arg.how
@@ -453,16 +354,17 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             and _is_executable(new_attributes.mode) is True,
         )
 
-    @_record_arrival
-    @_handle_errors(nfs3.REMOVE3res, _NO_WCC_DATA)
-    @_replay_result(lambda *_: _REMOVE_REPLY)
+    @handle_change(nfs3.REMOVE3res, _NO_WCC_DATA, make_reply=lambda *_: _REMOVE_REPLY)
     async def NFSPROC3_REMOVE(self, arg: nfs3.diropargs3, context: ChangeCall) -> Any:
         directory = await self.volume.find(context, arg.dir.data)
         await self.volume.remove(context, directory, arg.name)
 
-    @_record_arrival
-    @_handle_errors(nfs3.RENAME3res, _NO_WCC_DATA, _NO_WCC_DATA)
-    @_replay_result(lambda *_: nfs3.RENAME3res(Status.NFS3_OK, _NO_WCC_DATA, _NO_WCC_DATA))
+    @handle_change(
+        nfs3.RENAME3res,
+        _NO_WCC_DATA,
+        _NO_WCC_DATA,
+        make_reply=lambda *_: nfs3.RENAME3res(Status.NFS3_OK, _NO_WCC_DATA, _NO_WCC_DATA),
+    )
     async def NFSPROC3_RENAME(self, arg: nfs3.RENAME3args, context: ChangeCall) -> Any:
         old = await self.volume.find(context, arg.from_.dir.data)
         new = await self.volume.find(context, arg.to.dir.data)
@@ -470,7 +372,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
 
     # ------------------------------------------------------------------ directories
 
-    @_handle_errors(nfs3.LOOKUP3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.LOOKUP3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_LOOKUP(self, arg: nfs3.diropargs3, context: Context) -> Any:
         file = await self.volume.lookup_by_handle(context, arg.dir.data, arg.name)
         handle = self.volume.handles.handle_of(file)
@@ -479,21 +381,17 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             nfs3.LOOKUP3resok(nfs3.nfs_fh3(handle), attributes, _NO_ATTRIBUTES)
         )
 
-    @_record_arrival
-    @_handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
-    @_replay_result(_creation_reply)
+    @handle_change(nfs3.CREATE3res_default, _NO_WCC_DATA, make_reply=_creation_reply)
     async def NFSPROC3_MKDIR(self, arg: nfs3.MKDIR3args, context: ChangeCall) -> Any:
         directory = await self.volume.find(context, arg.where.dir.data)
         return await self.volume.make_directory(context, directory, arg.where.name)
 
-    @_record_arrival
-    @_handle_errors(nfs3.REMOVE3res, _NO_WCC_DATA)
-    @_replay_result(lambda *_: _REMOVE_REPLY)
+    @handle_change(nfs3.REMOVE3res, _NO_WCC_DATA, make_reply=lambda *_: _REMOVE_REPLY)
     async def NFSPROC3_RMDIR(self, arg: nfs3.diropargs3, context: ChangeCall) -> Any:
         directory = await self.volume.find(context, arg.dir.data)
         await self.volume.remove_directory(context, directory, arg.name)
 
-    @_handle_errors(nfs3.READDIR3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.READDIR3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_READDIR(self, arg: nfs3.READDIR3args, context: Context) -> Any:
         def make_entry(number: int, entry: DirectoryEntry) -> nfs3.entry3:
             return nfs3.entry3(entry.file.attributes.identity, entry.name, number)
@@ -506,7 +404,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             nfs3.READDIR3resok(attributes, verifier, nfs3.dirlist3(entries, eof))
         )
 
-    @_handle_errors(nfs3.READDIRPLUS3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.READDIRPLUS3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_READDIRPLUS(self, arg: nfs3.READDIRPLUS3args, context: Context) -> Any:
         def make_entry(number: int, entry: DirectoryEntry) -> nfs3.entryplus3:
             handle = self.volume.handles.handle_of(entry.file)
@@ -569,7 +467,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
 
     # ------------------------------------------------------------------ properties of the volume
 
-    @_handle_errors(nfs3.FSSTAT3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.FSSTAT3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_FSSTAT(self, arg: nfs3.nfs_fh3, context: Context) -> Any:
         file = await self.volume.find(context, arg.data)
         data = self._store.engine.local_data()
@@ -588,9 +486,10 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             )
         )
 
-    @_handle_errors(nfs3.FSINFO3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.FSINFO3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_FSINFO(self, arg: nfs3.nfs_fh3, context: Context) -> Any:
         file, max_size = await self.volume.find(context, arg.data), kv.KV_VALUE_MAX
+        ClientConnection.of(context).record_mount(self.volume.revision)
         return nfs3.FSINFO3res_NFS3_OK(
             nfs3.FSINFO3resok(
                 self._attributes(arg.data, file),
@@ -608,7 +507,7 @@ class NfsService(nfs3.NFS_V3AsyncServer):
             )
         )
 
-    @_handle_errors(nfs3.PATHCONF3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.PATHCONF3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_PATHCONF(self, arg: nfs3.nfs_fh3, context: Context) -> Any:
         file = await self.volume.find(context, arg.data)
         return nfs3.PATHCONF3res_NFS3_OK(
@@ -625,18 +524,18 @@ class NfsService(nfs3.NFS_V3AsyncServer):
 
     # ------------------------------------------------------------------ unsupported procedures
 
-    @_handle_errors(nfs3.READLINK3res_default, _NO_ATTRIBUTES)
+    @handle_errors(nfs3.READLINK3res_default, _NO_ATTRIBUTES)
     async def NFSPROC3_READLINK(self, arg: nfs3.nfs_fh3, context: Context) -> Any:
         raise NfsError(Status.NFS3ERR_INVAL)
 
-    @_handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
+    @handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
     async def NFSPROC3_SYMLINK(self, arg: nfs3.SYMLINK3args, context: Context) -> Any:
         raise NfsError(Status.NFS3ERR_PERM)
 
-    @_handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
+    @handle_errors(nfs3.CREATE3res_default, _NO_WCC_DATA)
     async def NFSPROC3_MKNOD(self, arg: nfs3.MKNOD3args, context: Context) -> Any:
         raise NfsError(Status.NFS3ERR_PERM)
 
-    @_handle_errors(nfs3.LINK3res, _NO_ATTRIBUTES, _NO_WCC_DATA)
+    @handle_errors(nfs3.LINK3res, _NO_ATTRIBUTES, _NO_WCC_DATA)
     async def NFSPROC3_LINK(self, arg: nfs3.LINK3args, context: Context) -> Any:
         raise NfsError(Status.NFS3ERR_PERM)

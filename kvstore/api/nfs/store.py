@@ -94,6 +94,13 @@ class InProcessCall(msgspec.Struct, eq=False):
     def on_cancel(self, callback: Callable[[], object]) -> None:
         """Do nothing, because the call continues even if the client disconnects."""
 
+    def conditions(self) -> tuple[kv.kv_compare, ...]:
+        """Return the conditions for each change of this call."""
+        return ()
+
+    async def check_conditions(self) -> None:
+        """Raise `RequestError` if these conditions are false."""
+
 
 Caller: TypeAlias = Context | InProcessCall
 
@@ -198,17 +205,6 @@ class VolumeStore:
         """Return some of the events of all users' keys from a position on, without waiting."""
         return self.engine.local_data().state_machine.events(b"", (), position, limit=0, flags=0)
 
-    async def put(self, caller: Caller, key: bytes, value: bytes) -> int:
-        """Put a key, and return the revision."""
-        header = replace(
-            _call(key).header, extensions=(policy_extension(self._service.policy.revision),)
-        )
-        arg = kv.kv_put_args(header, kv.KV_WAIT_QUORUM, kv.kv_put_op(key, value, lease=0, flags=0))
-        revision: int = (
-            await _call_service(self._service.KV_PUT, arg, caller)
-        ).result.ok.commit.revision
-        return revision
-
     async def change(
         self,
         caller: Caller,
@@ -218,8 +214,10 @@ class VolumeStore:
         """Run a transaction. Return its revision, or 0 if a comparison failed.
 
         If the leader fails, retry the transaction. The session ensures that it runs at most once.
+        All changes of the volume pass through here, and get the conditions of their call.
         """
-        op = kv.kv_txn_op(tuple(compares), success, failure=())
+        call = caller if isinstance(caller, InProcessCall) else InProcessCall()
+        op = kv.kv_txn_op((*compares, *call.conditions()), success, failure=())
         # The call may wait a long time for a leader. If the policy changes meanwhile, it is checked
         # again.
         policy, rule_set = self._service.policy, b""
@@ -264,7 +262,10 @@ class VolumeStore:
                     break
         finally:
             del self._unanswered[number]
-        revision: int = result.commit.revision if result.succeeded else 0
+        if not result.succeeded:
+            await call.check_conditions()
+            return 0
+        revision: int = result.commit.revision
         await self._wait_until_applied(revision)
         return revision
 

@@ -20,10 +20,10 @@ from kvstore.api.nfs.attributes import Attributes
 from kvstore.api.nfs.directories import BoundedDict, Directories
 from kvstore.api.nfs.duplicate_requests import ChangeReplyCache
 from kvstore.api.nfs.handles import Handles, fileid_in, is_handle_of
-from kvstore.api.nfs.late_calls import ArrivedCall
+from kvstore.api.nfs.late_calls import Fences, client_host
 from kvstore.api.nfs.renames import RenameOperations, exists_compare, is_empty_compare
 from kvstore.api.nfs.store import compare, put, range_between
-from kvstore.api.nfs.write_back_cache import CachedFile, NfsError, WriteBackCache, client_host
+from kvstore.api.nfs.write_back_cache import CachedFile, NfsError, WriteBackCache
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import prefix_end
 from kvstore.service.policy import Operation, log_denial
@@ -34,9 +34,8 @@ if TYPE_CHECKING:
 
     from kvstore.api.nfs.attributes import Time
     from kvstore.api.nfs.duplicate_requests import ChangeCall
+    from kvstore.api.nfs.late_calls import ArrivedCall, Client
     from kvstore.api.nfs.store import Caller, VolumeStore
-    from kvstore.api.nfs.write_back_cache import Client
-    from rpcgen_py import Context
 
 Status: Final = nfs3.nfsstat3
 
@@ -63,7 +62,8 @@ class Volume:
     def __init__(self, store: VolumeStore) -> None:
         self._store = store
         self.directories = Directories(store)
-        self.write_cache = WriteBackCache(store)
+        self.fences = Fences(store)
+        self.write_cache = WriteBackCache(store, self.fences)
         self.replies = ChangeReplyCache(store)
         self.renames = RenameOperations(store, self.directories, self.replies, self.time_of)
         self._seen_revisions: BoundedDict[tuple[Client, int], _SeenRevision] = BoundedDict(10_000)
@@ -72,17 +72,10 @@ class Volume:
         self._unlinked: BoundedDict[bytes, CachedFile] = BoundedDict(64)
         """Files that were removed while open, by their new path."""
 
-    def make_caller(self, context: Context) -> ArrivedCall:
-        """Return the caller for a change that has just arrived."""
-        return ArrivedCall(
-            context.peer,
-            context.xid,
-            context.deadline,
-            context.identity,
-            context=context,
-            arrival_time=monotonic(),
-            arrival_revision=self._store.engine.state_machine.revision,
-        )
+    @property
+    def revision(self) -> int:
+        """The newest revision that this node has applied."""
+        return self._store.engine.state_machine.revision
 
     # ------------------------------------------------------------------ lookup
 
@@ -180,7 +173,7 @@ class Volume:
         if names.is_directory(path):
             file = await self.directories.find(path)
         else:
-            file = self.write_cache.file(caller, path) or await self._file(caller, path)
+            file = await self.write_cache.file(caller, path) or await self._file(caller, path)
         self._check(caller, path)  # the policy may have changed meanwhile
         return file or self._unlinked.get(path)
 
@@ -252,7 +245,7 @@ class Volume:
         self._check(caller, path, path + b"/")
         file = None
         if may_be_file := not names.is_directory(path):  # an empty name is always a directory
-            file = self.write_cache.file(caller, path) or await self._file(caller, path)
+            file = await self.write_cache.file(caller, path) or await self._file(caller, path)
         subdirectory = await self.directories.find(path + b"/", is_confirmed=may_be_file)
         if shares_name and subdirectory is None:
             raise NfsError(Status.NFS3ERR_INVAL)
@@ -365,9 +358,9 @@ class Volume:
             if is_executable is not None and not file.is_directory:
                 new_attributes = replace(new_attributes, is_executable=is_executable)
             # `touch` first creates the file, which then already has the current time.
-            was_changed_last = file.revision == self._store.engine.state_machine.revision
+            was_changed_last = file.revision == self.revision
             if new_attributes == old_attributes or (
-                is_touched and was_changed_last and self.write_cache.file(caller, path)
+                is_touched and was_changed_last and await self.write_cache.file(caller, path)
             ):
                 return file
             self._store.authorise(caller, Operation.WRITE, single_key_range(path))

@@ -21,8 +21,8 @@ mixture of both.
 
 A *draft* is a client's own version of a file, in the memory of this node. Data that the client has
 not committed exists only there. If it is lost, `verifier` changes, and the client sends the data
-again. When a client saves a file through another node, it deletes its mark. So a draft that has
-lost its mark is outdated.
+again. A draft is outdated once its client has put a fence at another node (see `late_calls`), or
+has deleted the mark by saving the file there.
 """
 
 from __future__ import annotations
@@ -30,16 +30,15 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import asynccontextmanager
-from functools import lru_cache
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from kvstore._generated import kv, nfs3
 from kvstore.api.nfs import attributes, names
 from kvstore.api.nfs.attributes import Attributes
-from kvstore.api.nfs.late_calls import outdated_error
+from kvstore.api.nfs.late_calls import client_host, client_id, outdated_error
 from kvstore.api.nfs.store import InProcessCall, compare, delete, put
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import prefix_end
@@ -50,7 +49,7 @@ from rpcgen_py.errors import PicklableError
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from kvstore.api.nfs.late_calls import ArrivedCall
+    from kvstore.api.nfs.late_calls import ArrivedCall, Client, Fences
     from kvstore.api.nfs.store import Caller, VolumeStore
 
 MAX_DRAFTS: Final = 10_000
@@ -79,9 +78,6 @@ Finished marks, and drafts with no uncommitted data, expire after the same time.
 """
 
 _INTERNAL_CALL: Final = InProcessCall()
-
-Client: TypeAlias = "tuple[str, str]"
-"""The address and the name of a host that has mounted the volume."""
 
 
 class NfsError(PicklableError):
@@ -113,7 +109,8 @@ class _Draft:
     if there is none. `revision` is the mod revision that the client sees. `is_dirty` is True if
     some data is not committed. `gaps` are the start and end offsets of parts that were not written.
     `accepts_gaps` is True after the client was asked to send the missing parts. `was_emptied` is
-    True if the draft began with a mark, which may be finished by now.
+    True if the draft began with a mark, which may be finished by now. `call_revision` is the lowest
+    revision of the calls that have made the draft.
     """
 
     attributes: Attributes
@@ -124,25 +121,10 @@ class _Draft:
 
     def clear(self) -> None:
         self.data: bytearray | None = None
-        self.mark = self.revision = self.stored_revision = 0
+        self.mark = self.revision = self.stored_revision = self.call_revision = 0
         self.is_dirty = self.accepts_gaps = self.was_emptied = False
         self.gaps: list[tuple[int, int]] = []
         self.last_used = monotonic()
-
-
-def client_host(caller: Caller) -> Client:
-    """Return the host that makes a call."""
-    return caller.peer.host, caller.identity.machine_name
-
-
-@lru_cache
-def _hash_client(client: Client) -> bytes:
-    return names.hash_of(repr(client).encode()).hex().encode()
-
-
-def client_id(caller: Caller) -> bytes:
-    """Return the id of the client's host in the volume's internal keys."""
-    return _hash_client(client_host(caller))
 
 
 def _mark_key(caller: Caller, path: bytes) -> bytes:
@@ -153,8 +135,9 @@ def _mark_key(caller: Caller, path: bytes) -> bytes:
 class WriteBackCache:
     """The drafts of all clients of this node."""
 
-    def __init__(self, store: VolumeStore) -> None:
+    def __init__(self, store: VolumeStore, fences: Fences) -> None:
         self._store = store
+        self._fences = fences
         self._drafts: dict[tuple[Client, bytes], _Draft] = {}
         self._bytes = 0
         self._next_search = 0.0
@@ -165,10 +148,14 @@ class WriteBackCache:
 
     # ------------------------------------------------------------------ reads
 
-    def file(self, caller: Caller, path: bytes) -> CachedFile | None:
+    async def file(self, caller: Caller, path: bytes) -> CachedFile | None:
         """Return the client's own version of a file, or None if it has none."""
-        draft = self._drafts and self._drafts.get((client_host(caller), path))
-        if not draft or draft.data is None:
+        key = client_host(caller), path
+        if key not in self._drafts:
+            return None
+        fence = await self._fences.last_elsewhere(caller)
+        draft = self._drafts.get(key)
+        if draft is None or draft.data is None or draft.call_revision < fence:
             return None
         if draft.mark or draft.is_dirty:
             return CachedFile(path, draft.revision, draft.attributes, bytes(draft.data))
@@ -191,8 +178,6 @@ class WriteBackCache:
         revision = file.revision if file else 0
         self._make_room()
         async with self._draft(caller, path) as draft:
-            has_data = draft.data or (file and file.value)
-            caller.check_is_current(max(revision, draft.revision) if has_data else 0)
             if not draft.mark:
                 key = _mark_key(caller, path)
                 value = _Mark(self._store.engine.node_id, revision, path).pack()
@@ -201,11 +186,8 @@ class WriteBackCache:
                 if not mark:
                     if not revision:
                         return
-                    # The newer version may be the client's own, whose next write must keep it.
-                    if item := await self._store.get(path):
-                        caller.check_is_current(item.mod_revision)
                     # Unconditional: `_save` and `_finish` handle newer versions.
-                    mark = await self._store.put(caller, key, value)
+                    mark = await self._store.change(caller, put(key, value))
                 draft.mark = draft.revision = mark
                 draft.stored_revision = revision
                 draft.attributes = file.attributes if file else _new_file_attributes(path, mark)
@@ -248,7 +230,6 @@ class WriteBackCache:
                     replaces = draft.was_emptied
                 elif stable:
                     data = data.copy()  # keep the draft, as the change may fail
-                caller.check_is_current(max(stored_revision, mark))
                 gaps = [*draft.gaps, (len(data), start)]
                 edit(data)
                 if not stable:
@@ -500,7 +481,6 @@ class WriteBackCache:
             if draft.was_emptied and stored_mark is None:
                 raise outdated_error()
             if item is not None:  # another client has changed it
-                caller.check_is_current(item.mod_revision)
                 stored_attributes = attributes.read(path, item.create_revision, record)
                 needs_record = stored_attributes.identity != file_attributes.identity
                 is_gone = needs_record  # another file has replaced it
@@ -518,7 +498,7 @@ class WriteBackCache:
     # ------------------------------------------------------------------ drafts and their limits
 
     @asynccontextmanager
-    async def _draft(self, caller: Caller, path: bytes) -> AsyncIterator[_Draft]:
+    async def _draft(self, caller: ArrivedCall, path: bytes) -> AsyncIterator[_Draft]:
         """Lock the draft of a file during the block. Then drop the draft if it has no data."""
         key = client_host(caller), path
         while True:
@@ -528,6 +508,12 @@ class WriteBackCache:
                     continue
                 size = len(draft.data or b"")
                 try:
+                    fence = await self._fences.last_elsewhere(caller, is_confirmed=True)
+                    if draft.data is None or draft.call_revision < fence:
+                        self._ask_to_resend(draft)
+                        draft.clear()
+                        draft.call_revision = caller.revision
+                    draft.call_revision = min(draft.call_revision, caller.revision)
                     yield draft
                 except NfsError:  # the file is gone
                     draft.clear()

@@ -84,6 +84,7 @@ class MountedVolume:
         if not isinstance(reply, nfs3.mountres3_MNT3_OK):
             raise StatusError(reply.fhs_status)
         self.root = nfs3.nfs_fh3(reply.mountinfo.fhandle)
+        nfs.NFSPROC3_FSINFO(self.root)
 
     # ---------------------------------------------------------------------- lookup
 

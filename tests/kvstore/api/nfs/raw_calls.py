@@ -26,6 +26,7 @@ class Call:
 
     def __init__(self, name: str, arg: Any, xid: int = 0) -> None:
         Call._last_xid += 1
+        self._name, self._arg = name, arg
         self.xid = xid or Call._last_xid
         self.procedure = getattr(nfs3.NFS_V3, f"NFSPROC3_{name}")
         # An RPC version 2 call to an NFSv3 procedure, without credentials.
@@ -33,25 +34,36 @@ class Call:
         record = header + self.procedure.pack_args(arg, limit=1 << 20)
         self._record = struct.pack(">I", len(record) | LAST_FRAGMENT) + record
 
-    def send(self, port: int) -> socket.socket:
-        """Send the call over a new connection, and return that."""
-        connection = socket.create_connection((HOST, port))
+    def send(self, connection: socket.socket) -> None:
         connection.sendall(self._record)
-        return connection
 
     def receive(self, connection: socket.socket) -> Any:
-        """Return the result, or None if the connection ends before it. Close the connection."""
-        with connection:
-            reply = connection.recv(4096)
+        """Return the result, or None if the connection ends before it."""
+        reply = connection.recv(4096)
         if not reply:
             return None
         result, _ = self.procedure.unpack_result(reply, REPLY_HEADER_SIZE, len(reply), 1 << 20)
+        return result
+
+    def with_new_xid(self) -> Call:
+        return Call(self._name, self._arg)
+
+    def run(self, connection: socket.socket) -> Any:
+        """Send the call and `receive` its result. Repeat it if the node asks to try again later."""
+        self.send(connection)
+        result = self.receive(connection)
+        if result is not None and result.status == nfs3.nfsstat3.NFS3ERR_JUKEBOX:
+            return self.with_new_xid().run(connection)
         return result
 
     def get_result(self, port: int) -> Any:
         """Send the call and return its result. Reconnect and retransmit until a reply arrives."""
         result = None
         while result is None:
-            with suppress(ConnectionError):
-                result = self.receive(self.send(port))
+            with suppress(ConnectionError), connect(port) as connection:
+                result = self.run(connection)
         return result
+
+
+def connect(port: int) -> socket.socket:
+    return socket.create_connection((HOST, port), timeout=60)

@@ -190,6 +190,7 @@ def test_copy_with_rsync(store: kvstore.Store, volume: MountedVolume) -> None:
         volume.set(file, mode_attributes(mode))
         volume.rename(".temporary", "file")
 
+    copy(0o644)  # the first change of a connection also puts a fence
     # Create the file, write it, set its time, and rename it. Setting the executable bit adds one.
     for mode, expected_changes in (0o644, 4), (0o755, 5):
         assert count_changes(store, partial(copy, mode)) == expected_changes
@@ -223,6 +224,7 @@ def test_file_is_created_with_mode(
         file = volume.create(next(names), how, attributes=mode_attributes(0o755))
         volume.write(file, b"#!/bin/sh\n")
 
+    save()  # the first change of a connection also puts a fence
     assert count_changes(store, save) == 2
     assert volume.stat("script0").mode == 0o755
 

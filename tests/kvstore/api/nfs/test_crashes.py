@@ -266,9 +266,9 @@ def test_marks_are_removed_once_quorum_returns() -> None:
         return [None]
 
     async def use(store: Any) -> None:
-        context = Mock(cancelled=lambda: False)
-        caller = ArrivedCall(context=context, arrival_time=0.0, arrival_revision=3)
-        cache = WriteBackCache(store)
+        fences = Mock(last_elsewhere=AsyncMock(return_value=0))
+        caller = ArrivedCall(context=Mock(), connection=Mock(), fences=fences)
+        cache = WriteBackCache(store, fences)
         file = CachedFile(b"file", revision=3, attributes=Attributes(), value=b"old")
         await cache.empty(caller, b"file", file)
         await asyncio.sleep(2 * DATA_TIMEOUT)

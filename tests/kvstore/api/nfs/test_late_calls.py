@@ -1,168 +1,270 @@
-"""Calls that wait at a slow node, while their client saves the file through another node."""
+"""Calls that wait at a frozen node, while their client saves the file through another node."""
 
 from __future__ import annotations
 
-import time
+import asyncio
+import socket
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from itertools import count
-from typing import NamedTuple
+from typing import Any, NamedTuple
+from unittest import mock
+from unittest.mock import ANY, AsyncMock, Mock
 
 import pytest
 
-from kvstore._generated import nfs3
-from kvstore.api.nfs.late_calls import FAILOVER_TIME
+from kvstore._generated import kv, nfs3
+from kvstore.api.nfs.late_calls import Fences
+from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.api.nfs.mounted import (
     NO_ATTRIBUTES,
     MountedVolume,
     Status,
     credentials,
+    mode_attributes,
     mount,
     size_attributes,
+    time_attributes,
 )
-from tests.kvstore.api.nfs.raw_calls import HOST, Call
+from tests.kvstore.api.nfs.raw_calls import HOST, Call, connect
 from tests.kvstore.cluster import Cluster, Kvd, within
-from tests.kvstore.failing_disk_node import HANGS, disk_fault, use_failing_disks
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
-UNSTABLE = nfs3.stable_how.UNSTABLE
+UNSTABLE, FILE_SYNC = nfs3.stable_how.UNSTABLE, nfs3.stable_how.FILE_SYNC
 
-FILE_NUMBERS = count()
+DIRECTORY_NUMBERS = count()
+
+FREEZING_NODE = """
+import os, signal, sys, kvstore.entry_points
+from kvstore.api.nfs import late_calls, store
+call_service = store._call_service
+async def freeze_and_call(procedure, arg, caller):
+    if isinstance(caller, late_calls.ArrivedCall) and os.path.exists({flag!r}):
+        os.remove({flag!r})
+        os.kill(os.getpid(), signal.SIGSTOP)
+    return await call_service(procedure, arg, caller)
+store._call_service = freeze_and_call
+sys.exit(kvstore.entry_points.kvd())
+"""
+"""A node that freezes after all its checks of a change, if the file `flag` exists."""
 
 
-def create(volume: MountedVolume, path: str) -> Call:
+def create(volume: MountedVolume, name: str = "file") -> Call:
     how = nfs3.createhow3_UNCHECKED(nfs3.createmode3.UNCHECKED, size_attributes(0))
-    return Call("CREATE", nfs3.CREATE3args(volume.name_args(path), how))
+    return Call("CREATE", nfs3.CREATE3args(volume.name_args(name), how))
 
 
-def truncate(volume: MountedVolume, path: str) -> Call:
+def set_attributes(volume: MountedVolume, attributes: nfs3.sattr3) -> Call:
     guard = nfs3.sattrguard3_FALSE()
-    return Call("SETATTR", nfs3.SETATTR3args(volume.find(path), size_attributes(0), guard))
+    return Call("SETATTR", nfs3.SETATTR3args(volume.find("file"), attributes, guard))
 
 
-def write(volume: MountedVolume, path: str) -> Call:
-    how = nfs3.stable_how.FILE_SYNC
-    return Call("WRITE", nfs3.WRITE3args(volume.find(path), 0, 4, how, b"late"))
+def write(volume: MountedVolume, how: nfs3.stable_how = FILE_SYNC) -> Call:
+    return Call("WRITE", nfs3.WRITE3args(volume.find("file"), 0, 4, how, b"late"))
 
 
-MakeCall = Callable[[MountedVolume, str], Call]
+def commit(volume: MountedVolume) -> Call:
+    return Call("COMMIT", nfs3.COMMIT3args(volume.find("file"), offset=0, count=0))
 
-each_call = pytest.mark.parametrize("make_call", [create, truncate, write])
+
+def mkdir(volume: MountedVolume) -> Call:
+    return Call("MKDIR", nfs3.MKDIR3args(volume.name_args("new"), NO_ATTRIBUTES))
+
+
+CALLS: dict[str, Callable[[MountedVolume], Call]] = {
+    "create": create,
+    "create_missing": lambda volume: create(volume, "new"),
+    "truncate": lambda volume: set_attributes(volume, size_attributes(0)),
+    "shorten": lambda volume: set_attributes(volume, size_attributes(1)),
+    "chmod": lambda volume: set_attributes(volume, mode_attributes(0o755)),
+    "utime": lambda volume: set_attributes(volume, time_attributes(nfs3.nfstime3(1, 0))),
+    "write": write,
+    "commit": commit,
+    "remove": lambda volume: Call("REMOVE", volume.name_args("file")),
+    "rename": lambda volume: Call(
+        "RENAME", nfs3.RENAME3args(volume.name_args("file"), volume.name_args("new"))
+    ),
+    "mkdir": mkdir,
+    "rmdir": lambda volume: Call("RMDIR", volume.name_args("empty")),
+}
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path_factory.mktemp("cluster"), "--nfs")
-    use_failing_disks(cluster, quick_sync=0.0)
+    for node in cluster.nodes.values():
+        flag = str(node.directory.with_suffix(".freeze"))
+        node.program = [FORKED_PYTHON, "-c", FREEZING_NODE.format(flag=flag)]
     with cluster:
         yield cluster
 
 
+def mount_node(node: Kvd, directory: str = "/") -> AbstractContextManager[MountedVolume]:
+    """Mount a directory over a new connection, as the same client as that of a `Call`."""
+    return mount(f"{HOST}:{node.port}", directory, auth=credentials(name=""))
+
+
 class Failover(NamedTuple):
-    """The mounts of one client at an old node and a new one, and a path that no other test uses."""
+    """Two nodes, and a directory with `file` and `empty/` that no other test uses.
+
+    The client has made them through the old node, where it has a mount and another connection.
+    """
 
     old_node: Kvd
     new_node: Kvd
+    directory: str
     old: MountedVolume
-    new: MountedVolume
-    path: str
+    connection: socket.socket
+
+    def move(self) -> AbstractContextManager[MountedVolume]:
+        return mount_node(self.new_node, self.directory)
 
     @contextmanager
-    def abandoning(self, call: Call) -> Iterator[None]:
-        """Send a call to the old node and disconnect. The node reads the call after the block."""
+    def frozen_before_reading(self, call: Call) -> Iterator[None]:
         with self.old_node.paused():
-            call.send(self.old_node.port).close()
+            call.send(self.connection)
             yield
-        self.old_node.ctl("put", "--durable=quorum", "other", "after the call")
 
     @contextmanager
-    def delaying(self, call: Call) -> Iterator[None]:
-        """Let a call wait at the old node during the block, and then wait for its reply.
-
-        The connection stays open, as it does if a virtual IP address moves.
-        """
-        with disk_fault(HANGS, self.old_node):
-            self.new_node.ctl("put", "--durable=quorum", "other", "the call must wait for this")
-            connection = call.send(self.old_node.port)
-            self.old_node.status()  # now the call has arrived
-            time.sleep(FAILOVER_TIME)
+    def frozen_before_proposing(self, call: Call) -> Iterator[None]:
+        flag = self.old_node.directory.with_suffix(".freeze")
+        flag.touch()
+        call.send(self.connection)
+        assert within(60, lambda: not flag.exists())
+        with self.old_node.paused():
             yield
-        assert call.receive(connection).status in {Status.NFS3ERR_JUKEBOX, Status.NFS3_OK}
+
+    @contextmanager
+    def delayed_in_network(self, call: Call) -> Iterator[None]:
+        """Send a call after the block, when the old node is up to date."""
+        yield
+        self.old.ls()
+        call.send(self.connection)
 
 
 @pytest.fixture
 def failover(cluster: Cluster) -> Iterator[Failover]:
     leader = cluster.leader()
     old_node, new_node = cluster.nodes[cluster.others(leader)[0]], cluster.nodes[leader]
-    auth = credentials(name="")  # the same client as that of a `Call`
-    with (
-        mount(f"{HOST}:{old_node.port}", auth=auth) as old,
-        mount(f"{HOST}:{new_node.port}", auth=auth) as new,
-    ):
-        yield Failover(old_node, new_node, old, new, f"file-{next(FILE_NUMBERS)}")
+    directory = f"test-{next(DIRECTORY_NUMBERS)}"
+    with mount_node(old_node) as root:
+        root.mkdir(directory)
+    with mount_node(old_node, directory) as old, connect(old_node.port) as connection:
+        old.mkdir("empty")
+        old.save("file", b"old")
+        assert commit(old).run(connection).status == Status.NFS3_OK
+        yield Failover(old_node, new_node, directory, old, connection)
 
 
-@each_call
-def test_abandoned_call_keeps_newer_data(failover: Failover, make_call: MakeCall) -> None:
-    volume, path = failover.new, failover.path
-    volume.save(path, b"old")
-    with failover.abandoning(make_call(volume, path)):
-        volume.save(path, b"saved")
-    assert not within(1, lambda: volume.read(path) != b"saved")
+def state_of(volume: MountedVolume) -> tuple[Any, ...]:
+    names = volume.ls()
+    return (names, volume.read("file"), volume.stat("file")) if "file" in names else (names,)
 
 
-@each_call
-def test_delayed_call_keeps_newer_data(failover: Failover, make_call: MakeCall) -> None:
-    volume, path = failover.new, failover.path
-    volume.save(path, b"old")
-    call = make_call(volume, path)
-    with failover.delaying(call):
-        volume.save(path, b"saved")
-    volume.write(path, b" twice", offset=5)
-    assert volume.read(path) == b"saved twice"
-    # A client that is still waiting sends the call again.
-    assert within(60, lambda: call.get_result(failover.old_node.port).status == Status.NFS3_OK)
+@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize(
+    "delay",
+    [Failover.frozen_before_reading, Failover.frozen_before_proposing, Failover.delayed_in_network],
+)
+def test_late_call_changes_nothing(failover: Failover, name: str, delay: Any) -> None:
+    """The old connection stays open, as it does if a virtual IP address moves."""
+    call, connection = CALLS[name](failover.old), failover.connection
+    if name == "commit":
+        write(failover.old, UNSTABLE).run(connection)
+    with delay(failover, call), failover.move() as volume:
+        volume.save("file", b"saved")
+        state = state_of(volume)
+    # A COMMIT may also find that its data was dropped.
+    assert call.receive(connection).status == Status.NFS3ERR_JUKEBOX or name == "commit"
+    assert state_of(failover.old) == state
+    # A client that is still there gets its call done.
+    assert call.with_new_xid().run(connection).status == Status.NFS3_OK
+    assert name == "commit" or state_of(failover.old) != state
 
 
-def test_delayed_removal_keeps_new_file_although_record_is_replaced(failover: Failover) -> None:
-    volume, path, port = failover.new, failover.path, failover.new_node.port
-    volume.save(path, b"old")
-    removal = Call("REMOVE", volume.name_args(path))
-    directory = nfs3.MKDIR3args(volume.name_args(f"{path}.d"), NO_ATTRIBUTES)
-    with failover.delaying(removal):
-        # Records are in 256 slots, by xid.
-        for call in (removal, Call("MKDIR", directory, xid=removal.xid + 256)):
-            assert within(60, lambda call=call: call.get_result(port).status == Status.NFS3_OK)
-        volume.save(path, b"saved")
-    assert volume.read(path) == b"saved"
+def test_retransmission_does_not_prove_that_client_is_there(failover: Failover) -> None:
+    call = write(failover.old)
+    with failover.move() as volume:
+        volume.save("file", b"saved")
+    for _ in range(2):
+        call.send(failover.connection)
+        assert call.receive(failover.connection).status == Status.NFS3ERR_JUKEBOX
 
 
-def test_abandoned_commit_does_not_bring_back_renamed_file(failover: Failover) -> None:
-    volume, path = failover.new, failover.path
-    handle = failover.old.create(f"{path}.tmp")
-    failover.old.write(handle, b"saved", how=UNSTABLE)
-    with failover.abandoning(Call("COMMIT", nfs3.COMMIT3args(handle, offset=0, count=0))):
-        volume.write(handle, b"saved")
-        volume.rename(f"{path}.tmp", path)
-    assert not within(1, lambda: f"{path}.tmp" in volume.ls())
+def test_late_call_on_new_connection_changes_nothing(failover: Failover) -> None:
+    call = create(failover.old)
+    with connect(failover.old_node.port) as connection:
+        with failover.old_node.paused(), failover.move() as volume:
+            call.send(connection)
+            volume.rename("file", "new")
+        assert call.receive(connection).status == Status.NFS3ERR_JUKEBOX
+    assert failover.old.ls() == ["empty/", "new"]
 
 
-def test_rejected_commit_leaves_no_draft(failover: Failover) -> None:
-    volume, path = failover.new, failover.path
-    volume.save(path, b"0")
-    handle = volume.find(path)
-    verifier = failover.old.write(handle, b"1", offset=1, how=UNSTABLE).verf
-    with failover.abandoning(Call("COMMIT", nfs3.COMMIT3args(handle, offset=0, count=0))):
-        volume.write(handle, b"123", offset=1)
-    assert within(60, lambda: failover.old.read(handle) == b"0123")
-    assert failover.old.commit(handle) != verifier
+def test_call_that_has_failed_elsewhere_changes_nothing(failover: Failover) -> None:
+    """Otherwise a directory that serves as a lock would stay for ever."""
+    call, node = mkdir(failover.old), failover.new_node
+    with failover.frozen_before_reading(call):
+        node.ctl("put", "--durable=quorum", f"{failover.directory}/new/", "")
+        assert call.get_result(node.port).status == Status.NFS3ERR_EXIST
+        node.ctl("del", "--durable=quorum", f"{failover.directory}/new/")
+    assert call.receive(failover.connection).status == Status.NFS3ERR_JUKEBOX
+
+
+def test_call_is_executed_while_client_waits_to_repeat_it(failover: Failover) -> None:
+    """The repetition has a new xid, but must still get the result of the first call."""
+    call = mkdir(failover.old)
+    with connect(failover.new_node.port) as connection:
+        call.send(connection)
+        assert call.receive(connection).status == Status.NFS3ERR_JUKEBOX
+        assert call.run(failover.connection).status == Status.NFS3_OK
+        assert call.with_new_xid().run(connection).status == Status.NFS3_OK
+
+
+def test_call_of_disconnected_client_changes_nothing(failover: Failover) -> None:
+    state = state_of(failover.old)
+    with failover.frozen_before_reading(CALLS["chmod"](failover.old)):
+        failover.connection.close()
+    assert not within(0.5, lambda: state_of(failover.old) != state)
+
+
+def test_unflushed_data_is_dropped_when_client_returns(failover: Failover) -> None:
+    handle = failover.old.find("file")
+    verifier = failover.old.write(handle, b"1", offset=3, how=UNSTABLE).verf
+    with failover.move() as volume:
+        volume.write(handle, b"123", offset=3)
+    with mount_node(failover.old_node, failover.directory) as volume:
+        assert volume.read("file") == b"old123"
+        volume.write(handle, b"4", offset=6, how=UNSTABLE)
+        assert volume.commit(handle) != verifier
+        assert volume.read("file") == b"old1234"
 
 
 def test_client_appends_after_it_returns_to_node_that_emptied_file(failover: Failover) -> None:
-    volume, path = failover.new, failover.path
-    volume.save(path, b"old")
-    handle = failover.old.open(path)
-    volume.write(handle, b"saved")
-    failover.old.write(handle, b" twice", offset=5)
-    assert volume.read(path) == b"saved twice"
+    handle = failover.old.open("file")
+    with failover.move() as volume:
+        volume.write(handle, b"saved")
+        failover.old.write(handle, b" twice", offset=5)
+        assert volume.read("file") == b"saved twice"
+
+
+def test_only_a_failover_needs_a_repetition(failover: Failover) -> None:
+    """Linux waits 5 seconds before it repeats a call, and the tools of libnfs give up."""
+    mounting = Call("FSINFO", failover.old.root)
+    for node, calls in (
+        (failover.old_node, [write(failover.old)]),
+        (failover.new_node, [mounting, write(failover.old)]),
+    ):
+        with connect(node.port) as connection:
+            for call in calls:
+                call.send(connection)
+                assert call.receive(connection).status == Status.NFS3_OK
+
+
+def test_oldest_fences_are_deleted() -> None:
+    pages = [Mock(count=10_002), Mock(items=["oldest", "next"])]
+    store = Mock(range=AsyncMock(side_effect=pages), discard=AsyncMock())
+    asyncio.run(Fences(store).delete_oldest())
+    assert store.range.call_args == mock.call(ANY, ANY, 2, sort=kv.KV_SORT_MOD_REVISION)
+    store.discard.assert_awaited_once_with(["oldest", "next"])

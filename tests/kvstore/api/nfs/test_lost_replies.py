@@ -19,10 +19,11 @@ from tests.kvstore.api.nfs.mounted import (
     MountedVolume,
     Status,
     StatusError,
+    credentials,
     keys,
     mount,
 )
-from tests.kvstore.api.nfs.raw_calls import Call
+from tests.kvstore.api.nfs.raw_calls import HOST, Call
 from tests.kvstore.cluster import Cluster, Kvd, run_in_threads, small_disk, within
 
 pytestmark = pytest.mark.never_retried
@@ -154,7 +155,11 @@ def test_retransmitted_change_is_applied_once(
     """The first node fails before or after the change, and another client may change the keys."""
     first_node, second_node, _ = cluster.nodes.values()
     other_changes = (case.change_after if is_executed else case.change_before) if is_changed else {}
-    with InterruptingRelay(first_node.port) as relay, mount(first_node.server) as volume:
+    with (
+        InterruptingRelay(first_node.port) as relay,
+        mount(f"{HOST}:{first_node.port}", auth=credentials(name="")) as volume,
+    ):
+        volume.commit(volume.root)  # now the client of a `Call` is at the first node
         call = Call(case.name, case.arg(volume))
 
         def fail_over() -> None:
