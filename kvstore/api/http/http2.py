@@ -16,6 +16,8 @@ from kvstore.api.http.messages import (
     INPUT_STEP,
     MAX_HEADERS,
     OUTPUT_STEP,
+    SMALL_WINDOW,
+    WINDOW,
     HttpError,
     HttpResponse,
     parse_headers,
@@ -47,6 +49,9 @@ _CONFIGURATION: Final = ngh2.Configuration(
 _CONNECTION_WINDOW: Final = (1 << 31) - 1
 """The largest window. Otherwise, streams whose handlers do not read would block the others."""
 
+_WAITING_DIVISOR: Final = 16
+"""A connection's waiting bodies may take this fraction of the free memory for requests."""
+
 _STATUS_OK: Final = (b":status", b"200")
 
 
@@ -70,6 +75,7 @@ class Http2:
         """None until the connection stops."""
         self._early_responses: list[HttpRequest] = []
         """Requests that were answered before their body had ended."""
+        self._unacknowledged_settings = 1
 
     # ------------------------------------------------------------------ requests
 
@@ -101,6 +107,8 @@ class Http2:
                 requests[event.stream_id].receive(b"", is_last=True)
             elif type(event) is ngh2.PingReceived:
                 self._requests.was_used = True  # the client wants to keep its connection
+            elif type(event) is ngh2.SettingsAcknowledged:
+                self._unacknowledged_settings -= 1
             elif type(event) is ngh2.ConnectionClosed:
                 self._finish()
 
@@ -135,6 +143,25 @@ class Http2:
 
     def widen(self, request: HttpRequest) -> None:
         self._http.set_local_window_size(request.window, stream_id=request.id)
+
+    def _adjust_windows(self) -> None:
+        """Shrink the windows of all streams while too many bodies wait, and restore them later.
+
+        The client then waits, except with the few bodies whose windows are widened. A smaller
+        window for the connection could fill up with parts of bodies, so that none would ever end.
+        """
+        requests = self._requests
+        max_size = requests.share.quotas.request_memory.free_size // _WAITING_DIVISOR
+        if requests.initial_window == SMALL_WINDOW:
+            max_size //= 2
+        window = SMALL_WINDOW if requests.waiting_size > max_size else WINDOW
+        # One change at a time, as libnghttp2 stores each until the client acknowledges it.
+        if window != requests.initial_window and not (
+            self._unacknowledged_settings or self.is_finished
+        ):
+            self._unacknowledged_settings += 1
+            self._http.update_settings({ngh2.Setting.INITIAL_WINDOW_SIZE: window})
+            requests.set_initial_window(window)
 
     # ------------------------------------------------------------------ responses
 
@@ -171,6 +198,7 @@ class Http2:
         if not (self._last_stream_id or self._is_ready()):
             self.is_finished |= self._refused_paths is not None
             return b""
+        self._adjust_windows()
         data = self._take_output(OUTPUT_STEP)
         if len(data) < OUTPUT_STEP and (self._early_responses or self._refused_paths is not None):
             self._end_streams()

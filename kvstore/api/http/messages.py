@@ -22,6 +22,9 @@ MAX_BODY: Final = 6 << 20
 WINDOW: Final = 65_535
 """Bytes of a body that a client may send before the handler reads them: HTTP/2's default."""
 
+SMALL_WINDOW: Final = 256
+"""The same while many bodies wait. Small calls still pass, and all streams together need little."""
+
 INPUT_STEP: Final = 4096
 """Bytes of input to parse before the next look at the clock: up to 200 small requests."""
 

@@ -30,6 +30,9 @@ MAX_LARGE_REQUESTS: Final = 4
 They count separately. A body waits for a call to end, which may first have to build its response.
 """
 
+MAX_INVITED_BODIES: Final = 32
+"""Maximum number of bodies that a connection with small windows asks for at a time."""
+
 STRANGER_DIVISOR: Final = 4
 """The memory quota of strangers is smaller than the others by this factor."""
 
@@ -126,6 +129,7 @@ class ConnectionShare:
     def __init__(self, quotas: ServerQuotas, peer: Peer, drop: Callable[[], None]) -> None:
         self.quotas = quotas
         self.large_bodies = asyncio.Semaphore(MAX_LARGE_REQUESTS)
+        self.invited_bodies = asyncio.Semaphore(MAX_INVITED_BODIES)
         self.large_responses = asyncio.Semaphore(MAX_LARGE_REQUESTS)
         self.is_stranger = True
         self._request_size = self._unsent_size = self._reserved_size = 0

@@ -125,6 +125,10 @@ class OpenRequests:
         self.was_used = False
         """Set by each new request."""
         self.request_size = self.unsent_size = 0
+        self.waiting_size = 0
+        """The bytes of bodies that have arrived, but whose calls have not started."""
+        self.initial_window = WINDOW
+        """Bytes of each body that the client may send without being asked."""
         self.backlog: set[HttpRequest] = set()
         """The requests that have unsent bytes, or wait for room."""
         self.largest_unsent_size = 0
@@ -154,6 +158,12 @@ class OpenRequests:
         """Close all requests, because the connection has ended."""
         for request in tuple(self.by_id.values()):
             request.close()
+
+    def set_initial_window(self, size: int) -> None:
+        """Change `initial_window`, and let the handlers that read ask for more if they need it."""
+        self.initial_window = size
+        for request in self.by_id.values():
+            request.wake_reader()
 
     def schedule(self, job: Job) -> None:
         """Run the next step of a job in a turn."""
@@ -192,8 +202,8 @@ class HttpRequest:
     is_answered = False
     """True if the handler has ended."""
     is_closed = False
-    _is_reading = _is_caller = _has_large_body = _is_large = _is_behind = False
-    _size = _call_size = _reserved_size = _unsent_size = 0
+    _is_reading = _is_caller = _is_invited = _has_large_body = _is_large = _is_behind = False
+    _size = _waiting_size = _call_size = _reserved_size = _unsent_size = 0
     _has_data: asyncio.Event | None = None
     _has_room: asyncio.Event | None = None
     _handler: Job
@@ -227,11 +237,15 @@ class HttpRequest:
         """Return the whole body. Raises `HttpError` if it has more than `max_size` bytes."""
         while not self.is_complete and len(self.buffer) <= max_size:
             self._is_reading = True
-            if len(self.buffer) > WINDOW // 2 and self.window <= max_size:
-                await self._requests.share.large_bodies.acquire()
+            share, size = self._requests.share, len(self.buffer)
+            if size > WINDOW // 2 and not self._has_large_body:
+                await share.large_bodies.acquire()
                 self._has_large_body = True
-                self.window = max_size + WINDOW
-                self._requests.framing.widen(self)
+                self._widen(max_size + WINDOW)
+            elif size >= self._requests.initial_window and self.window == WINDOW:
+                await share.invited_bodies.acquire()
+                self._is_invited = True
+                self._widen(2 * WINDOW)  # half of it is lost if the initial window shrinks later
             else:
                 await self._wait_for_data()
         self._is_reading = False
@@ -240,17 +254,22 @@ class HttpRequest:
         return self._take_buffer()
 
     async def read_exactly(self, size: int) -> bytearray:
-        """Return the next `size` bytes of the body, or less at its end. There is no timeout.
-
-        `size` must be at most `WINDOW // 2`, as HTTP/2 reopens only a half-used window.
-        """
-        while len(self.buffer) < size and not self.is_complete:
-            await self._wait_for_data()
-        data = self.buffer[:size]
-        del self.buffer[:size]
+        """Return the next `size` bytes of the body, or less at its end. There is no timeout."""
+        data = bytearray()
+        while len(data) < size and (self.buffer or not self.is_complete):
+            if not self.buffer:
+                await self._wait_for_data()
+            part = self.buffer[: size - len(data)]
+            del self.buffer[: len(part)]
+            data += part
+            self._add_waiting_size(-len(part))
+            self._requests.framing.acknowledge(self, len(part))  # the window may be below `size`
         self._add_size(-len(data))
-        self._requests.framing.acknowledge(self, len(data))
         return data
+
+    def _widen(self, window: int) -> None:
+        self.window = window
+        self._requests.framing.widen(self)
 
     async def _wait_for_data(self) -> None:
         self._has_data = asyncio.Event()
@@ -275,6 +294,13 @@ class HttpRequest:
         if not share.try_start_call(size):
             await share.wait_to_start_call(size)
         self._call_size = size
+        self._stop_waiting()
+
+    def _stop_waiting(self) -> None:
+        self._add_waiting_size(-self._waiting_size)
+        if self._is_invited:
+            self._is_invited = False
+            self._requests.share.invited_bodies.release()
 
     async def spawn_call(
         self, call: Callable[[], Coroutine[Any, Any, Any]], on_done: Callable[[Any], None]
@@ -332,6 +358,10 @@ class HttpRequest:
     def _add_size(self, size: int) -> None:
         self._size += size
         self._requests.request_size += size
+
+    def _add_waiting_size(self, size: int) -> None:
+        self._waiting_size += size
+        self._requests.waiting_size += size
 
     # ------------------------------------------------------------------ for handlers: streams
 
@@ -397,6 +427,11 @@ class HttpRequest:
             return
         self.buffer += data
         self._add_size(len(data))
+        self._add_waiting_size(len(data))
+        self.wake_reader()
+
+    def wake_reader(self) -> None:
+        """Resume the handler if it waits for the body."""
         if self._has_data is not None:
             self._has_data.set()
 
@@ -456,6 +491,8 @@ class HttpRequest:
             spawned_job.cancel()
         if self.buffer:
             self._take_buffer()
+        if self._waiting_size:
+            self._stop_waiting()
         self._end_call()
         if self._is_caller:
             requests.share.count_callers(-1)

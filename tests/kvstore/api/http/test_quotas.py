@@ -14,7 +14,7 @@ from h2.events import ResponseReceived
 from h2.settings import SettingCodes
 
 from kvstore.api.http import memory_queue
-from kvstore.api.http.messages import HttpResponse
+from kvstore.api.http.messages import WINDOW, HttpResponse
 from kvstore.api.http.quotas import MAX_LARGE_REQUESTS
 from kvstore.api.http.requests import MAX_BACKLOG, HttpRequest
 from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE
@@ -276,6 +276,56 @@ async def test_large_bodies_and_large_responses_do_not_wait_for_each_other() -> 
                 await client.upload(stream_id, b"x")
             for stream_id in get, *puts:
                 await asyncio.wait_for(client.response(stream_id), 10)
+        await eventually(lambda: holds_nothing(server))
+
+
+async def send_in_turns(client: Http2Client, unsent_sizes: dict[int, int]) -> None:
+    """Send a frame of each body in turn, as Go does, until the windows allow no more."""
+    old_sizes = None
+    while unsent_sizes != old_sizes:
+        old_sizes = dict(unsent_sizes)
+        for stream_id, unsent_size in old_sizes.items():
+            size = min(client.http.local_flow_control_window(stream_id), 4096, unsent_size)
+            if size > 0:
+                unsent_sizes[stream_id] -= size
+                client.http.send_data(stream_id, bytes(size), end_stream=size == unsent_size)
+        await client.ping()
+
+
+@pytest.mark.parametrize("size", [60_000, 70_000])
+async def test_many_bodies_wait_in_their_client(size: int) -> None:
+    is_open = asyncio.Event()
+
+    async def handler(request: HttpRequest) -> HttpResponse:
+        request.admit()
+        if request.path == "/stream":
+            return HttpResponse("text/plain", bytes(await request.read_exactly(5000)))
+        body = await request.read(MIB)
+        if request.path == "/put":
+            await request.start_call()
+            await is_open.wait()
+        return HttpResponse("text/plain", b"%d" % len(body))
+
+    async with LoopbackServer(handler, max_queued=1, max_buffered=8 * MIB) as server:
+        async with connect_http2(server.port) as client:
+            stream = client.request("/stream", None)
+            await client.ping()
+            unsent_sizes = {client.request("/put", None): size for _ in range(150)}
+            await send_in_turns(client, unsent_sizes)
+            assert any(unsent_sizes.values())
+            # Streams and small requests pass meanwhile.
+            await client.upload(stream, bytes(5000))
+            assert await client.response(stream) == ("200", bytes(5000), {})
+            assert await is_served(client)
+            is_open.set()
+            while any(unsent_sizes.values()):
+                await send_in_turns(client, unsent_sizes)
+            for stream_id in unsent_sizes:
+                assert await client.response(stream_id) == ("200", b"%d" % size, {})
+            for _ in "acknowledge the last settings", "get new ones":
+                await client.ping()
+            assert client.http.remote_settings.initial_window_size == WINDOW
+        assert "incomplete_call_bytes" not in server.reached
         await eventually(lambda: holds_nothing(server))
 
 
