@@ -39,6 +39,10 @@ log = rate_limited_logger(__name__)
 _RECEIVE_SIZE: Final = 32 << 10
 """Bytes to receive at once. A connection stops reading while it has as many to parse."""
 
+_LONG_BACKLOG: Final = 256
+_BACKLOG_PAUSE: Final = 8
+"""A look at more unsent responses than that is followed by a pause this many times as long."""
+
 
 class HttpConnection(Receiver):
     """One connection, which is in `connections` while it is open.
@@ -72,6 +76,7 @@ class HttpConnection(Receiver):
         self._has_input_ended = False
         self._has_output_ended = False
         self._is_stopping = False
+        self._is_backlog_fresh = False
         self._idle_since = monotonic()
         self._transferred_size = 0
         """The bytes that were received, or passed to the transport."""
@@ -204,11 +209,27 @@ class HttpConnection(Receiver):
                 transport.write(data)
             if has_more and (monotonic() >= deadline or transport.is_closing()):
                 break
-        if self._requests.backlog:
-            self._requests.update_backlog()
+        if self._requests.backlog and not self._is_backlog_fresh:
+            self._update_backlog()
         if framing.is_finished and not has_more:
             self._linger()
         return has_more and not self._requests.is_writing_paused
+
+    def _update_backlog(self) -> None:
+        """Look at the unsent responses. If there are many, do not do so again for a while.
+
+        Otherwise little time would be left for the input, behind which the client asks for them.
+        """
+        start = monotonic()
+        self._requests.update_backlog()
+        if len(self._requests.backlog) > _LONG_BACKLOG:
+            self._is_backlog_fresh = True
+            pause = _BACKLOG_PAUSE * (monotonic() - start)
+            self._quotas.turns.loop.call_later(pause, self._expire_backlog)
+
+    def _expire_backlog(self) -> None:
+        self._is_backlog_fresh = False
+        self.wake()
 
     # ------------------------------------------------------------------ the end
 

@@ -16,7 +16,7 @@ from h2.settings import SettingCodes
 from kvstore.api.http import memory_queue
 from kvstore.api.http.messages import WINDOW, HttpResponse
 from kvstore.api.http.quotas import MAX_LARGE_REQUESTS
-from kvstore.api.http.requests import MAX_BACKLOG, HttpRequest
+from kvstore.api.http.requests import MAX_BACKLOG, HttpRequest, OpenRequests
 from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE
 from tests.kvstore.api.http.client import LoopbackServer, exchange, holds_nothing
 from tests.kvstore.api.http.handlers import Endless, Gate, echo
@@ -241,6 +241,30 @@ async def test_unread_responses_stop_further_ones() -> None:
         client.flush()
         await client.wait_for(ResponseReceived, stream_ids[-1])
         assert not server.reached
+
+
+async def test_many_unsent_responses_leave_time_for_input(monkeypatch: pytest.MonkeyPatch) -> None:
+    update_backlog, update_count = OpenRequests.update_backlog, 0
+
+    def update_slowly(requests: OpenRequests) -> None:
+        nonlocal update_count
+        if len(requests.backlog) == 300:
+            update_count += 1
+            time.sleep(0.02)
+        update_backlog(requests)
+
+    monkeypatch.setattr(OpenRequests, "update_backlog", update_slowly)
+    async with LoopbackServer(echo) as server, connect_http2(server.port) as client:
+        client.http.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+        await client.ping()
+        stream_ids = [client.request("/") for _ in range(300)]
+        await client.wait_for(ResponseReceived, stream_ids[-1])
+        for _ in range(50):
+            await client.ping()
+        assert update_count < 50
+        client.http.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: MIB})
+        client.flush()
+        assert await client.response(stream_ids[0]) == ("200", b"POST / ", {})
 
 
 async def test_connection_builds_few_large_responses_at_a_time() -> None:
