@@ -49,7 +49,7 @@ _CONFIGURATION: Final = ngh2.Configuration(
 _CONNECTION_WINDOW: Final = (1 << 31) - 1
 """The largest window. Otherwise, streams whose handlers do not read would block the others."""
 
-_WAITING_DIVISOR: Final = 16
+WAITING_DIVISOR: Final = 16
 """A connection's waiting bodies may take this fraction of the free memory for requests."""
 
 _STATUS_OK: Final = (b":status", b"200")
@@ -151,7 +151,7 @@ class Http2:
         window for the connection could fill up with parts of bodies, so that none would ever end.
         """
         requests = self._requests
-        max_size = requests.share.quotas.request_memory.free_size // _WAITING_DIVISOR
+        max_size = requests.share.quotas.request_memory.free_size // WAITING_DIVISOR
         if requests.initial_window == SMALL_WINDOW:
             max_size //= 2
         window = SMALL_WINDOW if requests.waiting_size > max_size else WINDOW

@@ -87,6 +87,7 @@ def test_http_port_has_the_numbers_of_the_code() -> None:
         messages.MAX_HEADERS,
         messages.MAX_HEAD,
         messages.MAX_BODY,
+        rpc_server.MAX_BYTES // http2.WAITING_DIVISOR,
         http_listener.IDLE_TIMEOUT,
         MIN_PROGRESS,
         limits.send_timeout,
