@@ -25,7 +25,8 @@ def hide_passwords() -> None:
         fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
         hidden = _PASSWORD.sub(lambda match: match[1] + b"*" * len(match[2]), arguments)
         with Path("/proc/self/mem").open("r+b", buffering=0) as memory:
-            os.pwrite(memory.fileno(), hidden, int(fields[_ARG_START]))
+            memory.seek(int(fields[_ARG_START]))
+            memory.write(hidden)
     except (OSError, IndexError):
         print_message(
             "warning: other users can see the password with ps; set KVCTL_PASSWORD instead"
