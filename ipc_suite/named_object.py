@@ -56,6 +56,10 @@ DIRECTORY: Final = Path("/dev/shm")  # noqa: S108 (where shm_open creates its fi
 HEADER_SIZE: Final = 4096
 MAX_NAME: Final = 100
 _MAGIC: Final = b"ipcobjs1"
+_SHARING_ADVICE: Final = (
+    "to share it, pass mode=0o666 in all programs, or 0o660 if they run with the same group; or "
+    "else use another name"
+)
 
 
 def object_path(kind: str, name: str, owner: int | None = None) -> Path:
@@ -64,6 +68,8 @@ def object_path(kind: str, name: str, owner: int | None = None) -> Path:
         raise ValueError(
             f"{name!r} is not a name; use up to {MAX_NAME} letters, digits and . _ + -"
         )
+    if not isinstance(owner, int | None):
+        raise TypeError(f"owner={owner!r}: pass the id of a user, such as 0 for root")
     return DIRECTORY / f"ipc_suite.{os.getuid() if owner is None else owner}.{kind}.{name}"
 
 
@@ -134,6 +140,8 @@ class NamedObject(DescriptorOwner):
         owner or access is denied, and `IpcError` if there is no room.
         """
         path = object_path(kind, name, owner)
+        if not 0 <= mode <= 0o777:
+            raise ValueError(f"mode={mode}: write permission bits in octal, such as 0o666")
         is_joint = bool(mode & OTHERS_WRITE) and not is_endpoint
         joint_mode = mode if is_joint and not only_owner_creates else 0
         create = size is not None and (_is_own(path) or bool(joint_mode))
@@ -416,8 +424,7 @@ def _open(path: Path, mode: int, *, create: bool, joint_mode: int = 0) -> int:
         raise ObjectNotFoundError(f"{display_name(path)}: no such object") from None
     except PermissionError:
         raise ObjectExistsError(
-            f"{display_name(path)}: its owner gives you no access; ask for mode=0o660, or use "
-            "another name"
+            f"{display_name(path)}: its owner gives you no access; {_SHARING_ADVICE}"
         ) from None
     status = os.fstat(descriptor)
     # After seteuid(2), new files belong to the effective user rather than the real one.
@@ -426,8 +433,7 @@ def _open(path: Path, mode: int, *, create: bool, joint_mode: int = 0) -> int:
         return descriptor
     os.close(descriptor)
     raise ObjectExistsError(
-        f"{display_name(path)}: user {status.st_uid} has a file there; to share it, pass the same "
-        "mode in all programs, or else use another name"
+        f"{display_name(path)}: user {status.st_uid} has a file there; {_SHARING_ADVICE}"
     )
 
 

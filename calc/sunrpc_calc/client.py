@@ -147,6 +147,10 @@ def _print_result(
 
 def _split_host(options: argparse.Namespace) -> None:
     """Move the port of HOST:PORT to `options.port`. Raises `ValueError`."""
+    if "://" in options.host:
+        raise ValueError(
+            f"{options.host}: write HOST:PORT, and choose the transport with --transport"
+        )
     if options.host.count(":") != 1 and "]:" not in options.host:  # IPv6 addresses have colons
         return
     address = parse_address(options.host)
