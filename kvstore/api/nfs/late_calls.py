@@ -40,6 +40,10 @@ _MAX_FENCES: Final = 10_000
 _MAX_DEFERRED_CALLS: Final = 256
 """Number of calls that a connection remembers until its client repeats them."""
 
+_LIBNFS: Final = "libnfs"
+"""The name that libnfs gives for its host. Each of its programs mounts for itself, so a new one has
+left no calls elsewhere. Its fence would fail the others, which ignore NFS3ERR_JUKEBOX at close."""
+
 _STATE_KEY: Final = "nfs"
 """The key in a connection's state for its `ClientConnection`."""
 
@@ -83,6 +87,8 @@ class ClientConnection:
         """A revision after which the client still used this connection, or 0 if none is known."""
         self.is_new = True
         """True until the first call that may change something."""
+        self.is_mount = False
+        """True if the client has mounted the volume on this connection."""
         self.fence_key = b""
         """The fence that was put for this connection."""
         self._deferred_calls: dict[bytes, _DeferredCall] = {}
@@ -98,7 +104,7 @@ class ClientConnection:
     def record_mount(self, revision: int) -> None:
         """Record that the client mounts the volume at this revision."""
         if self.is_new:  # otherwise, calls of an earlier mount may follow
-            self.revision = revision
+            self.revision, self.is_mount = revision, True
 
     def record_deferral(self, call: ArrivedCall, arg: object, revision: int) -> None:
         """Record that the client is asked to repeat a call."""
@@ -182,7 +188,8 @@ class Fences:
         call.revision = connection.revision
         if call.revision < await self.last_elsewhere(call, is_confirmed=True):
             raise outdated_error()
-        if connection.fence_key != key:
+        is_new_program = connection.is_mount and call.identity.machine_name == _LIBNFS
+        if connection.fence_key != key and not is_new_program:
             try:
                 await self._store.change(call, put(key, b""))
                 connection.fence_key = key

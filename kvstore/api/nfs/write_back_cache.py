@@ -155,7 +155,10 @@ class WriteBackCache:
             return None
         fence = await self._fences.last_elsewhere(caller)
         draft = self._drafts.get(key)
-        if draft is None or draft.data is None or draft.call_revision < fence:
+        if draft is None or draft.data is None:
+            return None
+        if draft.call_revision < fence:
+            await self._finish_draft(path, draft)  # the client was told that the file is empty
             return None
         if draft.mark or draft.is_dirty:
             return CachedFile(path, draft.revision, draft.attributes, bytes(draft.data))
