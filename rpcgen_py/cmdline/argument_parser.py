@@ -32,8 +32,8 @@ _NEGATIVE: Final = re.compile(r"-\d+|-\d*\.\d+")
 _FILE_METAVAR: Final = re.compile(r"\b(FILE|PATH|DIR)\b")
 """Matches the `metavar` of an argument that is a file or directory."""
 
-_OPTION_VALUE: Final = re.compile(r"=.*|(?<=^-p)[^ ].*|(?<=^-\w)[^ =]*:.*| .*:.*", re.DOTALL)
-"""Matches the value in `--name=value`, `-pPASSWORD`, `-nNAME:PASSWORD` and `-n NAME:PASSWORD`."""
+_OPTION_VALUE: Final = re.compile(r"=.*|(?<=^-\w)[^ =]*:.*| .*:.*", re.DOTALL)
+"""Matches the value in `--name=value`, and in `-nNAME:PASSWORD` and `-n NAME:PASSWORD`."""
 
 _STRAY_WORD_ADVICE: Final = "; a password is not an argument of its own"
 
@@ -290,6 +290,8 @@ class OneLineErrorParser(argparse.ArgumentParser):
                 advice = "; put -- before words that begin with -"
         # The value of a misspelled option may be a password.
         quoted = repr(word) if kind == "command" else _OPTION_VALUE.sub("", word)
+        if re.match(r"-p\S", word) and "--password" in names:  # -pPASSWORD, as for mysql
+            quoted = "-p"
         if kind == "command" and self.expects_password and not advice:
             quoted, advice = "(not shown)", _STRAY_WORD_ADVICE
         self.error(f"unknown {kind} {quoted}{advice}")

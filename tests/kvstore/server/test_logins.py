@@ -167,6 +167,7 @@ def test_kvctl_hides_password_in_address(capfd: pytest.CaptureFixture[str]) -> N
         "get k --usr=app:hunter2",
         "get k --user app --pasword=hunter2",
         "get k -uapp:hunter2",
+        "get k -phunter2",
         "--user app hunter2 get k",
         "whoami --user=app hunter2",
         "policy password hunter2",
