@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from itertools import count
 from typing import Any, NamedTuple
 from unittest import mock
@@ -247,6 +247,27 @@ def test_client_appends_after_it_returns_to_node_that_emptied_file(failover: Fai
         volume.write(handle, b"saved")
         failover.old.write(handle, b" twice", offset=5)
         assert volume.read("file") == b"saved twice"
+
+
+def test_truncation_stays_visible_after_fence(failover: Failover) -> None:
+    failover.old.open("file")
+    with failover.move() as volume:
+        volume.write(volume.open("other"), b"x")
+        assert failover.old.read("file") == b""
+
+
+def test_programs_of_libnfs_write_to_two_nodes_at_once(failover: Failover) -> None:
+    with ExitStack() as stack:
+        volumes = [
+            stack.enter_context(mount(node.server, failover.directory, auth=credentials("libnfs")))
+            for node in (failover.old_node, failover.new_node)
+        ]
+        first, second = volumes
+        handle = first.open("first")
+        first.nfs.NFSPROC3_WRITE(nfs3.WRITE3args(handle, 0, 4, UNSTABLE, b"data"))
+        second.write(second.open("second"), b"x")
+        first.nfs.NFSPROC3_COMMIT(nfs3.COMMIT3args(handle, offset=0, count=0))
+        assert second.read("first") == b"data"
 
 
 def test_only_a_failover_needs_a_repetition(failover: Failover) -> None:
