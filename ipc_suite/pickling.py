@@ -46,7 +46,7 @@ class PickledWithData(PickledByName):
     _shared: NamedObject
 
     def close(self) -> None:
-        """Stop using the object."""
+        """Stop using the object. Subclasses implement this."""
         raise NotImplementedError
 
     def _check_unpickled(self) -> None:

@@ -72,14 +72,14 @@ def test_holder_keeps_key_whenever_other_call_ends(cluster: ApiCluster) -> None:
         calls.append(Caller(second, name, calls[0].lease))
         if rng.random() < 0.7:
             assert within(60, lambda: watch_count(*nodes.values()) == 2)
-        abandoned, wanted = rng.sample(calls, 2)
+        abandoned_call, kept_call = rng.sample(calls, 2)
         # The call ends a moment before or after the release.
         with closing(start_unlock(third, name + b"/holder")) as unlock:
             time.sleep(rng.choice([0, 0, 0.0003, 0.001, 0.003]))
-            abandoned.close()
+            abandoned_call.close()
             unlock.getresponse().read()
-        with closing(wanted):
-            response = wanted.response()
+        with closing(kept_call):
+            response = kept_call.response()
         assert within(60, lambda: all(map(is_settled, nodes.values())))
         if response != error(2, "mutex: session is expired"):  # etcd says so, too
             assert queue(third, name) == [response["key"]]

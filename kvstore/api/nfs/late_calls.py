@@ -5,7 +5,7 @@ fail over, repeat the call on another node, and save new data. The old call must
 data. No clock can tell how old a call is, so the store decides, when it applies the change:
 
 1. Before the first change of a connection, the node puts a *fence*, the empty internal key
-   `fence/CLIENT/NODE`.
+   `fence/CLIENT/NODE`. A program of libnfs that has just mounted puts none.
 2. Each connection has a revision after which its client is known to have still used it.
 3. Each transaction of a call succeeds only if the client has no newer fence at another node.
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from kvstore.mvcc.state_machine import StateMachine
 
 _FEW_KEYS: Final = 8
-"""What a transaction counts as in the queue of ranges if it names only single keys."""
+"""The number of keys that the range scheduler charges for a transaction without ranges."""
 
 
 class Reader:
