@@ -552,3 +552,11 @@ def test_replaced_committed_entry_is_rejected() -> None:
         wal.append([entry(2, 3, b"")])
     with pytest.raises(CorruptionError, match="committed up to 4"):
         read_log(disk, DIRECTORY, OWNER, lambda log: log.drop(4))
+
+
+def test_file_can_be_checked_after_it_was_closed(tmp_path: Path) -> None:
+    """One thread looks for missing files, while another closes a full segment."""
+    file = OsVfs().create(tmp_path / "segment")
+    file.close()
+    assert file.is_at(tmp_path / "segment")
+    assert not file.is_at(tmp_path)
