@@ -1,25 +1,26 @@
 """Protection of files from calls that a node executes after their client has moved on.
 
 A call may wait in the network, in a socket, or at a slow or frozen node. Meanwhile its client may
-fail over, repeat the call on another node, and save new data. The old call must not destroy that
-data. No clock can tell how old a call is, so the store decides, when it applies the change:
+repeat the call on another connection, and save new data. The old call must not destroy that data.
+No timeout can tell how old a call is, so the store decides, when it applies the change:
 
-1. Before the first change of a connection, the node puts a *fence*, the empty internal key
-   `fence/CLIENT/NODE`. A program of libnfs that has just mounted puts none.
-2. Each connection has a revision after which its client is known to have still used it.
-3. Each transaction of a call succeeds only if the client has no newer fence at another node.
+1. A *fence* is the empty internal key `fence/CLIENT/NODE`. A client changes files at the node that
+   has its newest fence. The node puts it before the first change of a connection, and whenever the
+   client comes from another node. A program of libnfs that has just mounted puts none.
+2. A client may come from another node only on a connection that it has provably used since.
+3. A node remembers which connections of a client have replaced which (see `_Reconnections`).
+4. Each transaction of a call succeeds only if no fence is newer than the check of rules 2 and 3.
 
-Otherwise the client gets NFS3ERR_JUKEBOX. If it is still there, it repeats the call with a new xid
-(RFC 1813). That proves that it has read the reply, so its connection gets that reply's revision.
-
-A new connection starts with the revision of its client's last fence at this node. If it begins with
-FSINFO, it starts with the current revision, because a client waits for that reply when it mounts.
-So only a client that fails over has to repeat a call.
+A call that breaks rule 2 or 3 gets NFS3ERR_JUKEBOX. If its client is still there, it repeats the
+call with a new xid (RFC 1813). That proves that it has used the connection since that reply. FSINFO
+on a new connection proves the same, because a client waits for that reply when it mounts.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from functools import lru_cache
+from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from kvstore._generated import kv
@@ -39,6 +40,13 @@ _MAX_FENCES: Final = 10_000
 
 _MAX_DEFERRED_CALLS: Final = 256
 """Number of calls that a connection remembers until its client repeats them."""
+
+_MAX_CLIENTS: Final = 10_000
+_MAX_CONNECTIONS: Final = 64
+"""Numbers of clients, and of connections of each, that a node remembers."""
+
+_XID_DISTANCE: Final = 1 << 15
+"""Calls whose xids are closer than this are taken to come from the same mount or program."""
 
 _LIBNFS: Final = "libnfs"
 """The name that libnfs gives for its host. Each of its programs mounts for itself, so a new one has
@@ -67,24 +75,27 @@ def client_id(caller: Caller) -> bytes:
 
 
 def outdated_error() -> RequestError:
-    """Return the error for a change that its client may have made on another node."""
-    return RequestError(kv.KV_STALE, "the client may have continued on another node")
+    """Return the error for a change that its client may have made on another connection."""
+    return RequestError(kv.KV_STALE, "the client may have continued on another connection")
 
 
 class _DeferredCall(NamedTuple):
-    """A call that got NFS3ERR_JUKEBOX: its first and last xid, and the revision of that reply."""
+    """A call that got NFS3ERR_JUKEBOX: its first and last xid, and when it got that reply."""
 
     first_xid: int
     last_xid: int
     revision: int
+    time: float
 
 
 class ClientConnection:
     """A node's knowledge of one connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, connected_at: float) -> None:
         self.revision = 0
         """A revision after which the client still used this connection, or 0 if none is known."""
+        self.used_at = connected_at
+        """The same as a time of this node. Another connection that is younger may replace it."""
         self.is_new = True
         """True until the first call that may change something."""
         self.is_mount = False
@@ -98,18 +109,19 @@ class ClientConnection:
         """Return the connection on which a call has arrived."""
         connection: ClientConnection | None = context.state.get(_STATE_KEY)
         if connection is None:
-            connection = context.state[_STATE_KEY] = cls()
+            connection = context.state[_STATE_KEY] = cls(context.connected_at)
         return connection
 
     def record_mount(self, revision: int) -> None:
         """Record that the client mounts the volume at this revision."""
         if self.is_new:  # otherwise, calls of an earlier mount may follow
-            self.revision, self.is_mount = revision, True
+            self.revision, self.used_at, self.is_mount = revision, monotonic(), True
 
     def record_deferral(self, call: ArrivedCall, arg: object, revision: int) -> None:
         """Record that the client is asked to repeat a call."""
         calls = self._deferred_calls
-        calls[_digest(call.context, arg)] = _DeferredCall(call.xid, call.context.xid, revision)
+        deferred_call = _DeferredCall(call.xid, call.context.xid, revision, monotonic())
+        calls[_digest(call.context, arg)] = deferred_call
         if len(calls) > _MAX_DEFERRED_CALLS:
             del calls[next(iter(calls))]
 
@@ -121,11 +133,54 @@ class ClientConnection:
             return context.xid
         if deferred_call.last_xid != context.xid:  # it is not merely retransmitted
             self.revision = max(self.revision, deferred_call.revision)
+            self.used_at = max(self.used_at, deferred_call.time)
         return deferred_call.first_xid
 
 
 def _digest(context: Context, arg: object) -> bytes:
     return names.hash_of(b"%d " % context.procedure.number + context.procedure.pack_args(arg))
+
+
+class _Reconnections:
+    """The order of one client's connections to this node.
+
+    A client that connects again goes on counting its xids. So a connection replaces older ones only
+    for calls with similar xids, and the client's other mounts and programs are not disturbed.
+    """
+
+    def __init__(self, replaced_before: float) -> None:
+        self._replaced_before = replaced_before
+        self._first_xids: deque[tuple[float, int]] = deque()
+        """The time at which each connection began, and the xid of its first change."""
+
+    @property
+    def latest(self) -> float:
+        """A time after which no connection was replaced."""
+        return max((self._replaced_before, *(time for time, _ in self._first_xids)))
+
+    def add(self, context: Context) -> None:
+        """Record the first change of a connection."""
+        self._first_xids.append((context.connected_at, context.xid))
+        if len(self._first_xids) > _MAX_CONNECTIONS:
+            time, _ = self._first_xids.popleft()
+            self.replace_all(time)
+
+    def replace_all(self, time: float) -> None:
+        """Replace all connections that were last used before `time`."""
+        self._replaced_before = max(self._replaced_before, time)
+
+    def has_replaced(self, call: ArrivedCall) -> bool:
+        """Return whether the client may have left the connection of a call."""
+        used_at = call.connection.used_at
+        return used_at < self._replaced_before or any(
+            used_at < time and _are_close(xid, call.context.xid) for time, xid in self._first_xids
+        )
+
+
+def _are_close(*xids: int) -> bool:
+    """Return whether two xids are close. Linux counts them in the byte order of its processor."""
+    swapped = [int.from_bytes(xid.to_bytes(4), "little") for xid in xids]
+    return any((a - b + _XID_DISTANCE) % 2**32 < 2 * _XID_DISTANCE for a, b in (xids, swapped))
 
 
 class ArrivedCall(InProcessCall, eq=False, kw_only=True):
@@ -135,25 +190,31 @@ class ArrivedCall(InProcessCall, eq=False, kw_only=True):
     connection: ClientConnection
     fences: Fences
     revision: int = 0
-    """The revision of the connection when the call was admitted."""
+    """The revision of the client's newest fence when the call was admitted."""
 
     def conditions(self) -> tuple[kv.kv_compare, ...]:
-        """Return the conditions that the client has put no newer fence at another node.
+        """Return the condition that the client has no newer fence.
 
-        Raises `outdated_error` if it has disconnected, as it may be back at this node.
+        Raises `outdated_error` if it has closed or replaced the connection.
         """
         if self.context.cancelled():
             raise outdated_error()
-        prefix, key = _fences_prefix(self), self.fences.own_key(self)
-        return tuple(
-            compare(keys, self.revision + 1, relation=kv.KV_LESS)
-            for keys in (range_between(prefix, key), range_between(key + b"\0", prefix_end(prefix)))
-        )
+        self.fences.check_connection(self)
+        prefix = _fences_prefix(self)
+        fences = range_between(prefix, prefix_end(prefix))
+        return (compare(fences, self.revision + 1, relation=kv.KV_LESS),)
 
     async def check_conditions(self) -> None:
-        """Raise `outdated_error` if the client has put a newer fence at another node."""
-        if self.revision < await self.fences.last_elsewhere(self):
-            raise outdated_error()
+        """Raise KV_BUSY if the client has a newer fence. The retry then admits the call again."""
+        if self.revision < max(await self.fences.newest(self)):
+            raise RequestError(kv.KV_BUSY, "the client has used another connection")
+
+
+class _NewestFences(NamedTuple):
+    """The revisions of a client's newest fences at this node and at any other, or 0."""
+
+    here: int
+    elsewhere: int
 
 
 class Fences:
@@ -161,41 +222,66 @@ class Fences:
 
     def __init__(self, store: VolumeStore) -> None:
         self._store = store
+        self._clients: dict[Client, _Reconnections] = {}
+        self._forgotten_before = 0.0
 
-    def own_key(self, caller: Caller) -> bytes:
-        """Return the key of a client's fence at this node."""
+    def _own_key(self, caller: Caller) -> bytes:
         return _fences_prefix(caller) + b"%d" % self._store.engine.node_id
 
-    async def last_elsewhere(self, caller: Caller, *, is_confirmed: bool = False) -> int:
-        """Return the revision of a client's newest fence at another node, or 0."""
-        prefix, key = _fences_prefix(caller), self.own_key(caller)
+    async def newest(self, caller: Caller, *, is_confirmed: bool = False) -> _NewestFences:
+        """Return a client's newest fences. For `is_confirmed` see `VolumeStore.get`."""
+        prefix = _fences_prefix(caller)
         page = await self._store.range(
             prefix, prefix_end(prefix), kv.KV_ITEMS_MAX, is_confirmed=is_confirmed
         )
-        return max((item.mod_revision for item in page.items if item.key != key), default=0)
+        revisions = {item.key: item.mod_revision for item in page.items}
+        here = revisions.pop(self._own_key(caller), 0)
+        return _NewestFences(here, max(revisions.values(), default=0))
+
+    def _reconnections(self, caller: Caller) -> _Reconnections:
+        client, clients = client_host(caller), self._clients
+        known = clients.pop(client, None) or _Reconnections(self._forgotten_before)
+        clients[client] = known  # now it is the last to be forgotten
+        if len(clients) > _MAX_CLIENTS:
+            forgotten = clients.pop(next(iter(clients)))
+            self._forgotten_before = max(self._forgotten_before, forgotten.latest)
+        return known
+
+    def check_connection(self, call: ArrivedCall) -> None:
+        """Raise `outdated_error` if another connection to this node has replaced the call's."""
+        if self._reconnections(call).has_replaced(call):
+            raise outdated_error()
 
     async def admit(self, call: ArrivedCall) -> None:
-        """Stop the calls that a client has left at other nodes. Raises `outdated_error`.
+        """Stop the calls that a client has left on other connections. Raises `outdated_error`.
 
         This comes before a call is executed, because even one that changes nothing here could still
         change something there.
         """
-        connection, key = call.connection, self.own_key(call)
-        if connection.is_new:
-            if fence := await self._store.get(key, is_confirmed=True):
-                connection.revision = max(connection.revision, fence.mod_revision)
-            connection.is_new = False
-        call.revision = connection.revision
-        if call.revision < await self.last_elsewhere(call, is_confirmed=True):
+        connection, key = call.connection, self._own_key(call)
+        connection.is_new = False
+        here, elsewhere = await self.newest(call, is_confirmed=True)
+        comes_from_elsewhere = here < elsewhere
+        if comes_from_elsewhere and connection.revision < elsewhere:
             raise outdated_error()
+        self.check_connection(call)
+        call.revision = max(here, elsewhere)
+        is_first = connection.fence_key != key
         is_new_program = connection.is_mount and call.identity.machine_name == _LIBNFS
-        if connection.fence_key != key and not is_new_program:
-            try:
-                await self._store.change(call, put(key, b""))
-                connection.fence_key = key
-            except RequestError as error:
-                if error.code != kv.KV_NO_SPACE:  # clients must be able to remove files
-                    raise
+        if is_new_program or not (is_first or comes_from_elsewhere):
+            return
+        # As soon as the fence exists, only this record keeps older connections out.
+        reconnections = self._reconnections(call)
+        if is_first:
+            reconnections.add(call.context)
+        if comes_from_elsewhere or connection.is_mount:
+            reconnections.replace_all(connection.used_at)
+        try:
+            call.revision = await self._store.change(call, put(key, b""))
+            connection.fence_key = key
+        except RequestError as error:
+            if error.code != kv.KV_NO_SPACE:  # clients must be able to remove files
+                raise
 
     async def delete_oldest(self) -> None:
         """Delete fences if there are too many."""

@@ -153,7 +153,7 @@ class WriteBackCache:
         key = client_host(caller), path
         if key not in self._drafts:
             return None
-        fence = await self._fences.last_elsewhere(caller)
+        fence = (await self._fences.newest(caller)).elsewhere
         draft = self._drafts.get(key)
         if draft is None or draft.data is None:
             return None
@@ -511,7 +511,8 @@ class WriteBackCache:
                     continue
                 size = len(draft.data or b"")
                 try:
-                    fence = await self._fences.last_elsewhere(caller, is_confirmed=True)
+                    fence = (await self._fences.newest(caller, is_confirmed=True)).elsewhere
+                    self._fences.check_connection(caller)  # the call may have waited for the lock
                     if draft.data is None or draft.call_revision < fence:
                         self._ask_to_resend(draft)
                         draft.clear()

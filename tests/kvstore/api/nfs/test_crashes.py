@@ -266,7 +266,7 @@ def test_marks_are_removed_once_quorum_returns() -> None:
         return [None]
 
     async def use(store: Any) -> None:
-        fences = Mock(last_elsewhere=AsyncMock(return_value=0))
+        fences = Mock(newest=AsyncMock(return_value=Mock(elsewhere=0)))
         caller = ArrivedCall(context=Mock(), connection=Mock(), fences=fences)
         cache = WriteBackCache(store, fences)
         file = CachedFile(b"file", revision=3, attributes=Attributes(), value=b"old")

@@ -7,14 +7,17 @@ import socket
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from itertools import count
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 from unittest import mock
 from unittest.mock import ANY, AsyncMock, Mock
 
 import pytest
 
 from kvstore._generated import kv, nfs3
-from kvstore.api.nfs.late_calls import Fences
+from kvstore.api.nfs import late_calls
+from kvstore.api.nfs.late_calls import ArrivedCall, ClientConnection, Fences
+from kvstore.mvcc.command_results import RequestError
+from rpcgen_py import Peer
 from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.api.nfs.mounted import (
     NO_ATTRIBUTES,
@@ -162,11 +165,15 @@ def state_of(volume: MountedVolume) -> tuple[Any, ...]:
     return (names, volume.read("file"), volume.stat("file")) if "file" in names else (names,)
 
 
-@pytest.mark.parametrize("name", CALLS)
-@pytest.mark.parametrize(
-    "delay",
-    [Failover.frozen_before_reading, Failover.frozen_before_proposing, Failover.delayed_in_network],
+DELAYS = (
+    Failover.frozen_before_reading,
+    Failover.frozen_before_proposing,
+    Failover.delayed_in_network,
 )
+
+
+@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize("delay", DELAYS)
 def test_late_call_changes_nothing(failover: Failover, name: str, delay: Any) -> None:
     """The old connection stays open, as it does if a virtual IP address moves."""
     call, connection = CALLS[name](failover.old), failover.connection
@@ -200,6 +207,97 @@ def test_late_call_on_new_connection_changes_nothing(failover: Failover) -> None
             volume.rename("file", "new")
         assert call.receive(connection).status == Status.NFS3ERR_JUKEBOX
     assert failover.old.ls() == ["empty/", "new"]
+
+
+@pytest.mark.parametrize("delay", DELAYS)
+def test_client_continues_on_mount_that_it_has_used_before(failover: Failover, delay: Any) -> None:
+    call, connection = write(failover.old), failover.connection
+    with failover.move() as volume:
+        volume.save("file", b"first")
+        assert write(failover.old).run(connection).status == Status.NFS3_OK
+        with delay(failover, call):
+            volume.save("file", b"saved")
+        assert call.receive(connection).status == Status.NFS3ERR_JUKEBOX
+        assert volume.read("file") == b"saved"
+
+
+@pytest.mark.parametrize("byte_order", ["big", "little"])
+@pytest.mark.parametrize("is_first_call", [False, True])
+def test_client_connects_to_same_node_again(
+    failover: Failover, byte_order: Literal["big", "little"], *, is_first_call: bool
+) -> None:
+    """The old connection stays open, as it does behind a load balancer."""
+    handle, port = failover.old.find("file"), failover.old_node.port
+    numbers = count(0x5000_00FE + (next(DIRECTORY_NUMBERS) << 20))
+
+    def new_write(data: bytes) -> Call:
+        xid = int.from_bytes(next(numbers).to_bytes(4, byte_order))
+        return Call("WRITE", nfs3.WRITE3args(handle, 0, len(data), FILE_SYNC, data), xid)
+
+    with connect(port) as old, connect(port) as new:
+        if not is_first_call:
+            assert new_write(b"first").run(old).status == Status.NFS3_OK
+        call = new_write(b"late")
+        assert new_write(b"saved").run(new).status == Status.NFS3_OK
+        call.send(old)
+        assert call.receive(old).status == Status.NFS3ERR_JUKEBOX
+    assert failover.old.read("file") == b"saved"
+
+
+def test_client_mounts_same_node_again(failover: Failover) -> None:
+    call = write(failover.old)
+    with mount_node(failover.old_node, failover.directory) as volume:
+        volume.save("file", b"saved")
+    call.send(failover.connection)
+    assert call.receive(failover.connection).status == Status.NFS3ERR_JUKEBOX
+    assert failover.old.read("file") == b"saved"
+
+
+def test_first_call_is_delayed_until_client_is_back(failover: Failover) -> None:
+    handle, port = failover.old.find("file"), failover.old_node.port
+    call = Call("WRITE", nfs3.WRITE3args(handle, 0, 4, FILE_SYNC, b"late"), xid=0x3333_3333)
+    saving = Call("WRITE", nfs3.WRITE3args(handle, 0, 5, FILE_SYNC, b"saved"))
+    with connect(port) as connection:
+        failover.old.ls()  # now the node has accepted the connection
+        with failover.move() as volume:
+            volume.save("file", b"moved")
+        assert saving.get_result(port).status == Status.NFS3_OK
+        call.send(connection)
+        assert call.receive(connection).status == Status.NFS3ERR_JUKEBOX
+    assert failover.old.read("file") == b"saved"
+
+
+def test_connections_with_other_xids_do_not_disturb_each_other(failover: Failover) -> None:
+    """Each program of libnfs has a connection, and would give up at NFS3ERR_JUKEBOX."""
+    arg = nfs3.WRITE3args(failover.old.find("file"), 0, 4, FILE_SYNC, b"data")
+    with connect(failover.old_node.port) as first, connect(failover.old_node.port) as second:
+        for number in range(2):
+            for connection, xid in ((first, 0x1111_1111), (second, 0x2222_2222)):
+                call = Call("WRITE", arg, xid + number)
+                call.send(connection)
+                assert call.receive(connection).status == Status.NFS3_OK
+
+
+@pytest.mark.parametrize("limit", ["_MAX_CLIENTS", "_MAX_CONNECTIONS"])
+def test_node_rejects_old_connections_that_it_has_forgotten(
+    limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(late_calls, limit, 2)
+    store = Mock(range=AsyncMock(return_value=Mock(items=())), change=AsyncMock(return_value=1))
+    store.engine.node_id = 1
+    fences = Fences(store)
+
+    def admit(number: int) -> None:
+        context = Mock(connected_at=number, xid=number * 0x0101_0101)
+        peer = Peer("tcp", f"192.0.2.{number if limit == '_MAX_CLIENTS' else 0}")
+        connection = ClientConnection(context.connected_at)
+        call = ArrivedCall(peer, context=context, connection=connection, fences=fences)
+        asyncio.run(fences.admit(call))
+
+    for number in (2, 3, 4):
+        admit(number)
+    with pytest.raises(RequestError, match="another connection"):
+        admit(1)
 
 
 def test_call_that_has_failed_elsewhere_changes_nothing(failover: Failover) -> None:

@@ -360,9 +360,9 @@ def test_nodes_show_the_same_files(cluster: Cluster, shell: Shell) -> None:
         mount(shell, second_port, "/other", "lookupcache=positive"),
     ):
         shell.run("mkdir /one/both")
-        for number in range(10):
+        for number in range(2):  # each move to the other node takes 5 seconds
             writer_directory, reader_directory = (
-                ("/one", "/other") if number % 2 else ("/other", "/one")
+                ("/other", "/one") if number % 2 else ("/one", "/other")
             )
             shell.run(f"echo {number} > {writer_directory}/both/file")
             assert shell.run(f"cat {reader_directory}/both/file") == f"{number}\n"
