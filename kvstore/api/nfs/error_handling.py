@@ -113,6 +113,8 @@ def handle_change(
             reply = await execute(self, arg, call)
             if reply.status == Status.NFS3ERR_JUKEBOX:
                 connection.record_deferral(call, arg, self.volume.revision)
+            else:
+                connection.record_result(context, arg)
             return reply
 
         return run

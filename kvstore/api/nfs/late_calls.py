@@ -2,18 +2,18 @@
 
 A call may wait in the network, in a socket, or at a slow or frozen node. Meanwhile its client may
 repeat the call on another connection, and save new data. The old call must not destroy that data.
-No timeout can tell how old a call is, so the store decides, when it applies the change:
+No clock can tell how old a call is, so the store decides, when it applies the change:
 
 1. A *fence* is the empty internal key `fence/CLIENT/NODE`. A client changes files at the node that
    has its newest fence. The node puts it before the first change of a connection, and whenever the
-   client comes from another node. A program of libnfs that has just mounted puts none.
-2. A client may come from another node only on a connection that it has provably used since.
+   client comes from another node. Programs of libnfs put none (see `is_libnfs`).
+2. A client may come from another node only on a connection that it has used since.
 3. A node remembers which connections of a client have replaced which (see `_Reconnections`).
 4. Each transaction of a call succeeds only if no fence is newer than the check of rules 2 and 3.
 
-A call that breaks rule 2 or 3 gets NFS3ERR_JUKEBOX. If its client is still there, it repeats the
-call with a new xid (RFC 1813). That proves that it has used the connection since that reply. FSINFO
-on a new connection proves the same, because a client waits for that reply when it mounts.
+A call that breaks rule 2 or 3 gets NFS3ERR_JUKEBOX. If its client is still there, it waits, and
+repeats the call with a new xid (RFC 1813). That shows that it has used the connection since that
+reply. FSINFO on a new connection shows the same, because a client that mounts waits for its reply.
 """
 
 from __future__ import annotations
@@ -39,7 +39,14 @@ _MAX_FENCES: Final = 10_000
 """Number of fences that are kept. Nodes delete the oldest ones beyond it."""
 
 _MAX_DEFERRED_CALLS: Final = 256
-"""Number of calls that a connection remembers until its client repeats them."""
+_DEFERRAL_TIMEOUT: Final = 60.0
+"""Number of calls that a connection remembers until they are repeated, and for how many seconds."""
+
+MIN_REPEAT_DELAY: Final = 1.0
+"""Seconds after NFS3ERR_JUKEBOX from which an equal call is a repetition. Linux waits for 5.
+
+An earlier one may have waited behind the first, as when a hanging program is killed and run again.
+"""
 
 _MAX_CLIENTS: Final = 10_000
 _MAX_CONNECTIONS: Final = 64
@@ -47,10 +54,6 @@ _MAX_CONNECTIONS: Final = 64
 
 _XID_DISTANCE: Final = 1 << 15
 """Calls whose xids are closer than this are taken to come from the same mount or program."""
-
-_LIBNFS: Final = "libnfs"
-"""The name that libnfs gives for its host. Each of its programs mounts for itself, so a new one has
-left no calls elsewhere. Its fence would fail the others, which ignore NFS3ERR_JUKEBOX at close."""
 
 _STATE_KEY: Final = "nfs"
 """The key in a connection's state for its `ClientConnection`."""
@@ -62,6 +65,15 @@ Client: TypeAlias = "tuple[str, str]"
 def client_host(caller: Caller) -> Client:
     """Return the host that makes a call."""
     return caller.peer.host, caller.identity.machine_name
+
+
+def is_libnfs(caller: Caller) -> bool:
+    """Return whether a call comes from libnfs, which gives this name for every host.
+
+    All its programs on a host look like one client, so the fence of one would stop the others. They
+    give up at NFS3ERR_JUKEBOX, ignore the result of COMMIT, and never send data again.
+    """
+    return caller.identity.machine_name == "libnfs"
 
 
 @lru_cache
@@ -92,6 +104,7 @@ class ClientConnection:
     """A node's knowledge of one connection."""
 
     def __init__(self, connected_at: float) -> None:
+        self.connected_at = connected_at
         self.revision = 0
         """A revision after which the client still used this connection, or 0 if none is known."""
         self.used_at = connected_at
@@ -102,6 +115,8 @@ class ClientConnection:
         """True if the client has mounted the volume on this connection."""
         self.fence_key = b""
         """The fence that was put for this connection."""
+        self.first_xid = self.last_xid = 0
+        """The xids of the first and the last call that were admitted."""
         self._deferred_calls: dict[bytes, _DeferredCall] = {}
 
     @classmethod
@@ -119,22 +134,29 @@ class ClientConnection:
 
     def record_deferral(self, call: ArrivedCall, arg: object, revision: int) -> None:
         """Record that the client is asked to repeat a call."""
-        calls = self._deferred_calls
-        deferred_call = _DeferredCall(call.xid, call.context.xid, revision, monotonic())
-        calls[_digest(call.context, arg)] = deferred_call
-        if len(calls) > _MAX_DEFERRED_CALLS:
-            del calls[next(iter(calls))]
+        calls, digest, now = self._deferred_calls, _digest(call.context, arg), monotonic()
+        while calls and calls[oldest := next(iter(calls))].time < now - _DEFERRAL_TIMEOUT:
+            del calls[oldest]
+        # Keep the oldest calls. Otherwise each would push out one that is about to be repeated.
+        if len(calls) < _MAX_DEFERRED_CALLS:
+            calls.setdefault(digest, _DeferredCall(call.xid, call.context.xid, revision, now))
 
     def record_arrival(self, context: Context, arg: object) -> int:
         """Record a call. Return its first xid, by which another node may have executed it."""
         calls = self._deferred_calls
-        deferred_call = calls.pop(_digest(context, arg), None) if calls else None
-        if deferred_call is None:
+        if not calls or (deferred_call := calls.get(digest := _digest(context, arg))) is None:
             return context.xid
-        if deferred_call.last_xid != context.xid:  # it is not merely retransmitted
+        has_waited = monotonic() >= deferred_call.time + MIN_REPEAT_DELAY
+        if has_waited and deferred_call.last_xid != context.xid:  # it is not merely retransmitted
+            del calls[digest]
             self.revision = max(self.revision, deferred_call.revision)
             self.used_at = max(self.used_at, deferred_call.time)
         return deferred_call.first_xid
+
+    def record_result(self, context: Context, arg: object) -> None:
+        """Record that a call has got its final reply, so that an equal one is a new call."""
+        if self._deferred_calls:
+            self._deferred_calls.pop(_digest(context, arg), None)
 
 
 def _digest(context: Context, arg: object) -> bytes:
@@ -150,20 +172,20 @@ class _Reconnections:
 
     def __init__(self, replaced_before: float) -> None:
         self._replaced_before = replaced_before
-        self._first_xids: deque[tuple[float, int]] = deque()
-        """The time at which each connection began, and the xid of its first change."""
+        self._connections: deque[ClientConnection] = deque()
 
     @property
     def latest(self) -> float:
         """A time after which no connection was replaced."""
-        return max((self._replaced_before, *(time for time, _ in self._first_xids)))
+        return max((self._replaced_before, *(other.connected_at for other in self._connections)))
 
-    def add(self, context: Context) -> None:
+    def add(self, call: ArrivedCall) -> None:
         """Record the first change of a connection."""
-        self._first_xids.append((context.connected_at, context.xid))
-        if len(self._first_xids) > _MAX_CONNECTIONS:
-            time, _ = self._first_xids.popleft()
-            self.replace_all(time)
+        if call.connection not in self._connections:
+            call.connection.first_xid = call.context.xid
+            self._connections.append(call.connection)
+        if len(self._connections) > _MAX_CONNECTIONS:
+            self.replace_all(self._connections.popleft().connected_at)
 
     def replace_all(self, time: float) -> None:
         """Replace all connections that were last used before `time`."""
@@ -171,16 +193,26 @@ class _Reconnections:
 
     def has_replaced(self, call: ArrivedCall) -> bool:
         """Return whether the client may have left the connection of a call."""
-        used_at = call.connection.used_at
-        return used_at < self._replaced_before or any(
-            used_at < time and _are_close(xid, call.context.xid) for time, xid in self._first_xids
+        connection, xid = call.connection, call.context.xid
+        if connection.used_at < self._replaced_before:
+            return True
+        # A proxy may pass an old connection on after a new one. Only its xids show that.
+        is_unknown = not connection.revision and connection not in self._connections
+        return any(
+            (connection.used_at < other.connected_at and _are_close(xid, other.first_xid))
+            or (is_unknown and _precedes(xid, other.last_xid))
+            for other in self._connections
         )
 
 
-def _are_close(*xids: int) -> bool:
-    """Return whether two xids are close. Linux counts them in the byte order of its processor."""
+def _precedes(*xids: int) -> bool:
+    """Return whether an xid comes shortly before another. Linux counts in its own byte order."""
     swapped = [int.from_bytes(xid.to_bytes(4), "little") for xid in xids]
-    return any((a - b + _XID_DISTANCE) % 2**32 < 2 * _XID_DISTANCE for a, b in (xids, swapped))
+    return any(0 < (second - first) % 2**32 < _XID_DISTANCE for first, second in (xids, swapped))
+
+
+def _are_close(xid: int, other: int) -> bool:
+    return xid == other or _precedes(xid, other) or _precedes(other, xid)
 
 
 class ArrivedCall(InProcessCall, eq=False, kw_only=True):
@@ -266,14 +298,14 @@ class Fences:
             raise outdated_error()
         self.check_connection(call)
         call.revision = max(here, elsewhere)
+        connection.last_xid = call.context.xid
         is_first = connection.fence_key != key
-        is_new_program = connection.is_mount and call.identity.machine_name == _LIBNFS
-        if is_new_program or not (is_first or comes_from_elsewhere):
+        if is_libnfs(call) or not (is_first or comes_from_elsewhere):
             return
         # As soon as the fence exists, only this record keeps older connections out.
         reconnections = self._reconnections(call)
         if is_first:
-            reconnections.add(call.context)
+            reconnections.add(call)
         if comes_from_elsewhere or connection.is_mount:
             reconnections.replace_all(connection.used_at)
         try:

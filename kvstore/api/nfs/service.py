@@ -9,7 +9,7 @@ from kvstore.api.nfs import names
 from kvstore.api.nfs.error_handling import handle_change, handle_errors
 from kvstore.api.nfs.file_cleaner import FileCleaner
 from kvstore.api.nfs.handles import fileid_in
-from kvstore.api.nfs.late_calls import ClientConnection
+from kvstore.api.nfs.late_calls import ClientConnection, is_libnfs
 from kvstore.api.nfs.store import VolumeStore
 from kvstore.api.nfs.volume import Volume
 from kvstore.api.nfs.write_back_cache import CachedFile, NfsError
@@ -308,9 +308,8 @@ class NfsService(nfs3.NFS_V3AsyncServer):
     async def NFSPROC3_WRITE(self, arg: nfs3.WRITE3args, context: ArrivedCall) -> Any:
         handle, data, how = arg.file.data, arg.data[: arg.count], nfs3.stable_how
         file = await self.volume.find(context, handle)
-        saved_file = await self.volume.write(
-            context, file, arg.offset, data, stable=arg.stable != how.UNSTABLE
-        )
+        is_stable = arg.stable != how.UNSTABLE or is_libnfs(context)  # it would not notice a loss
+        saved_file = await self.volume.write(context, file, arg.offset, data, stable=is_stable)
         return nfs3.WRITE3res_NFS3_OK(
             nfs3.WRITE3resok(
                 self._wcc_data(context, handle, saved_file),

@@ -5,9 +5,11 @@ from __future__ import annotations
 import socket
 import struct
 from contextlib import suppress
+from time import sleep
 from typing import Any, Final
 
 from kvstore._generated import nfs3
+from kvstore.api.nfs.late_calls import MIN_REPEAT_DELAY
 from tests.kvstore.api.nfs.interrupting_relay import LAST_FRAGMENT, NFS
 
 HOST: Final = "127.0.0.1"
@@ -53,6 +55,7 @@ class Call:
         self.send(connection)
         result = self.receive(connection)
         if result is not None and result.status == nfs3.nfsstat3.NFS3ERR_JUKEBOX:
+            sleep(MIN_REPEAT_DELAY)
             return self.with_new_xid().run(connection)
         return result
 

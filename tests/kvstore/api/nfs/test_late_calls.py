@@ -7,17 +7,18 @@ import socket
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from itertools import count
+from time import sleep
 from typing import Any, Literal, NamedTuple
 from unittest import mock
 from unittest.mock import ANY, AsyncMock, Mock
 
 import pytest
 
+import rpcgen_py
 from kvstore._generated import kv, nfs3
 from kvstore.api.nfs import late_calls
-from kvstore.api.nfs.late_calls import ArrivedCall, ClientConnection, Fences
+from kvstore.api.nfs.late_calls import MIN_REPEAT_DELAY, ArrivedCall, ClientConnection, Fences
 from kvstore.mvcc.command_results import RequestError
-from rpcgen_py import Peer
 from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.api.nfs.mounted import (
     NO_ATTRIBUTES,
@@ -31,6 +32,7 @@ from tests.kvstore.api.nfs.mounted import (
 )
 from tests.kvstore.api.nfs.raw_calls import HOST, Call, connect
 from tests.kvstore.cluster import Cluster, Kvd, within
+from tests.kvstore.service.calls import Calls
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
@@ -194,9 +196,39 @@ def test_retransmission_does_not_prove_that_client_is_there(failover: Failover) 
     call = write(failover.old)
     with failover.move() as volume:
         volume.save("file", b"saved")
-    for _ in range(2):
+    for pause in (0, MIN_REPEAT_DELAY):
+        sleep(pause)
         call.send(failover.connection)
         assert call.receive(failover.connection).status == Status.NFS3ERR_JUKEBOX
+
+
+def test_equal_call_that_comes_at_once_is_no_repetition(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A program hangs, is killed, and runs again. Both its calls are late."""
+    times = iter((0, 0.1, 5))
+    monkeypatch.setattr(late_calls, "monotonic", lambda: next(times))
+    connection = ClientConnection(connected_at=0)
+    connection.record_deferral(Mock(context=context_with(xid=1)), b"call", revision=7)
+    connection.record_arrival(context_with(xid=2), b"call")
+    assert connection.revision == 0
+    connection.record_arrival(context_with(xid=3), b"call")
+    assert connection.revision == 7
+
+
+def test_client_with_many_deferred_calls_gets_through(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Linux sends all parts of a file at once, and repeats them in the same order."""
+    connection, parts = ClientConnection(connected_at=0), [b"%d" % n for n in range(1000)]
+    # The calls of the first round are never repeated, and must not fill the table for ever.
+    for now, args in ((0, [b"old" + part for part in parts]), (100, parts), (105, parts)):
+        monkeypatch.setattr(late_calls, "monotonic", lambda now=now: now)
+        context = context_with(xid=now)
+        for arg in args:
+            connection.record_arrival(context, arg)
+            connection.record_deferral(Mock(context=context), arg, revision=7)
+    assert connection.revision == 7
+
+
+def context_with(xid: int) -> Any:
+    return Mock(xid=xid, procedure=Mock(number=7, pack_args=bytes))
 
 
 def test_late_call_on_new_connection_changes_nothing(failover: Failover) -> None:
@@ -244,6 +276,14 @@ def test_client_connects_to_same_node_again(
     assert failover.old.read("file") == b"saved"
 
 
+def test_old_connection_arrives_after_new_one(failover: Failover) -> None:
+    late_call = write(failover.old)
+    assert commit(failover.old).run(failover.connection).status == Status.NFS3_OK
+    with connect(failover.old_node.port) as connection:
+        late_call.send(connection)
+        assert late_call.receive(connection).status == Status.NFS3ERR_JUKEBOX
+
+
 def test_client_mounts_same_node_again(failover: Failover) -> None:
     call = write(failover.old)
     with mount_node(failover.old_node, failover.directory) as volume:
@@ -268,7 +308,7 @@ def test_first_call_is_delayed_until_client_is_back(failover: Failover) -> None:
 
 
 def test_connections_with_other_xids_do_not_disturb_each_other(failover: Failover) -> None:
-    """Each program of libnfs has a connection, and would give up at NFS3ERR_JUKEBOX."""
+    """They belong to different mounts or programs of one host."""
     arg = nfs3.WRITE3args(failover.old.find("file"), 0, 4, FILE_SYNC, b"data")
     with connect(failover.old_node.port) as first, connect(failover.old_node.port) as second:
         for number in range(2):
@@ -289,7 +329,7 @@ def test_node_rejects_old_connections_that_it_has_forgotten(
 
     def admit(number: int) -> None:
         context = Mock(connected_at=number, xid=number * 0x0101_0101)
-        peer = Peer("tcp", f"192.0.2.{number if limit == '_MAX_CLIENTS' else 0}")
+        peer = rpcgen_py.Peer("tcp", f"192.0.2.{number if limit == '_MAX_CLIENTS' else 0}")
         connection = ClientConnection(context.connected_at)
         call = ArrivedCall(peer, context=context, connection=connection, fences=fences)
         asyncio.run(fences.admit(call))
@@ -366,6 +406,18 @@ def test_programs_of_libnfs_write_to_two_nodes_at_once(failover: Failover) -> No
         second.write(second.open("second"), b"x")
         first.nfs.NFSPROC3_COMMIT(nfs3.COMMIT3args(handle, offset=0, count=0))
         assert second.read("first") == b"data"
+
+
+def test_program_of_libnfs_connects_again(failover: Failover) -> None:
+    """The other programs go on, and none depends on a COMMIT, whose result libnfs ignores."""
+    auth, old_server, new_server = credentials("libnfs"), failover.old_node, failover.new_node
+    with (
+        mount(old_server.server, failover.directory, auth=auth) as volume,
+        rpcgen_py.connect(f"tcp://{new_server.server}", program=nfs3.NFS_V3, auth=auth) as link,
+    ):
+        arg = nfs3.WRITE3args(volume.open("first"), 0, 4, UNSTABLE, b"data")
+        for client in (Calls(nfs3.NFS_V3, link), volume.nfs):
+            assert client.NFSPROC3_WRITE(arg).resok.committed == FILE_SYNC
 
 
 def test_only_a_failover_needs_a_repetition(failover: Failover) -> None:
