@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -10,7 +10,7 @@ from rpcgen_py.compiler import ir
 from rpcgen_py.dynamic.names import format_type, procedures
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
     from types import UnionType
 
     from rpcgen_py.dynamic.names import QualifiedProcedure
@@ -260,16 +260,40 @@ def _constants(unit: ir.Unit) -> dict[str, tuple[str, int | str]]:
     }
 
 
-def _renames(old: Collection[str], new: Collection[str]) -> dict[str, str]:
-    """Map each old name to the new name that differs only in its case, or by a common prefix."""
+def _renames(old: Mapping[str, int], new: Mapping[str, int]) -> dict[str, str]:
+    """Map each name that is gone to the added name that has probably replaced it.
 
-    def by_stem(names: list[str]) -> dict[str, str]:
-        prefix = os.path.commonprefix(names) if len(names) > 1 else ""  # noqa: RUF071 (not paths)
-        return {name[prefix.rfind("_") + 1 :].casefold(): name for name in names}
+    They differ in their case, or by the same words as another pair, such as a prefix. A name that
+    alone gains or loses words counts only if its number has changed: `NOT_OK` need not mean `OK`.
+    """
+    gone = {name: name.casefold().split("_") for name in old if name not in new}
+    added = {name: name.casefold().split("_") for name in new if name not in old}
+    edits = {
+        (name, new_name): edit
+        for name, words in gone.items()
+        for new_name, new_words in added.items()
+        if (edit := _word_edit(words, new_words))
+    }
+    counts = Counter(edits.values())
+    ranked = sorted(
+        (not any(edit), counts[edit], old[name] == new[new_name], name, new_name)
+        for (name, new_name), edit in edits.items()
+        if counts[edit] > 1 or not all(edit)
+    )
+    best = {
+        name: (new_name, is_equal or count > 1 or not has_same_number)
+        for is_equal, count, has_same_number, name, new_name in ranked
+    }
+    return {name: new_name for name, (new_name, is_rename) in best.items() if is_rename}
 
-    gone = by_stem([name for name in old if name not in new])
-    added = by_stem([name for name in new if name not in old])
-    return {name: added[stem] for stem, name in gone.items() if stem in added}
+
+def _word_edit(old: Sequence[str], new: Sequence[str]) -> tuple[str, str] | None:
+    """Return the words that a name has lost and gained, or None if it kept none in their order."""
+    kept = [word for word in old if word in new]
+    if not kept or kept != [word for word in new if word in old]:
+        return None
+    lost, gained = ("_".join(word for word in words if word not in kept) for words in (old, new))
+    return lost, gained
 
 
 def _unclear_renames(old: Mapping[str, int], new: Mapping[str, int]) -> list[tuple[str, str]]:

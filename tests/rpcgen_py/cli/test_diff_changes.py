@@ -6,6 +6,7 @@ difference if, and only if, a value or call is misread or rejected.
 
 from __future__ import annotations
 
+import re
 import time
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
@@ -414,6 +415,33 @@ def test_names_may_change_but_not_their_meaning(
     old: str, new: str, expected: str, load_text: LoadText
 ) -> None:
     assert without_positions(differences(load_text(old), load_text(new))) == expected
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "moved"),
+    [
+        ("GET DROP", "JOB_DROP JOB_GET LIST", "GET DROP"),
+        ("GET DROP", "DROP_JOB GET_JOB LIST", "GET DROP"),
+        ("GET DROP", "drop get LIST", "GET DROP"),
+        ("JOB_GET JOB_DROP PING", "TASK_DROP TASK_GET TASK_PING LIST", "JOB_GET JOB_DROP"),
+        ("GET GET_ALL", "JOB_GET_ALL JOB_GET LIST", "GET GET_ALL"),
+        ("A_TO_B B_TO_A", "X_B_TO_A X_A_TO_B LIST", "A_TO_B B_TO_A"),
+        ("GET", "LIST JOB_GET", "GET"),
+        ("GET DROP", "JOB_GET JOB_DROP LIST", ""),
+        ("GET DROP", "JOB_GET JOB_DROP QUEUE_GET QUEUE_DROP", ""),
+        ("GET", "JOB_GET QUEUE_GET", ""),
+        ("JOB_GET JOB_DROP", "JOB_FETCH JOB_REMOVE JOB_LIST", ""),
+    ],
+)
+def test_added_procedure_does_not_hide_a_swap(
+    old: str, new: str, moved: str, load_text: LoadText
+) -> None:
+    def load_names(names: str) -> ir.Unit:
+        lines = (f"void {name}(int) = {number};" for number, name in enumerate(names.split(), 1))
+        return load_text(program(" ".join(lines)))
+
+    text = without_positions(differences(load_names(old), load_names(new)))
+    assert re.findall(r"(\w+): ", text) == moved.split()
 
 
 def test_removed_type_has_old_position(load_text: LoadText) -> None:
