@@ -92,6 +92,20 @@ class Constants:
         node = ast.Const(name, "", meaning.position, is_define=True)
         return self.evaluate_symbol(replace(meaning, node=node))
 
+    def check_c_macros(self, table: Table) -> None:
+        """Report each constant or enum member to which a `%#define` may give another value."""
+        for name in table.c_defines:
+            symbol = table.find(ast.Name((name,), table.c_defines[name][0][1]), (), ("constant",))
+            if symbol is None or (value := self.evaluate_symbol(symbol)) is None:
+                continue
+            definitions = self._scope.c_definitions(table)
+            c_value = self.evaluate_c_macro(name, table)
+            is_macro = name in definitions.redefined or definitions.macros.get(name, name) != name
+            if c_value != value and is_macro:
+                other = "may have another value" if c_value is None else c_value
+                message = f"'{name}' is {value} here, but {other} in a %#define; remove one"
+                self._report.add(symbol.position, message)
+
     def _dependencies(self, symbol: Symbol) -> list[Symbol]:
         """Return the symbols that the value of `symbol` depends on."""
         if symbol.expression is None:

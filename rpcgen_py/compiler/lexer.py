@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from itertools import groupby
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from rpcgen_py.compiler.source import Position
@@ -51,6 +52,14 @@ def percent_lines(raw: Sequence[RawToken]) -> list[PercentLines]:
         for token in raw
         if _is_percent_line(token)
     ]
+
+
+def percent_lines_with_gaps(raw: Sequence[RawToken]) -> list[PercentLines | None]:
+    """Return the `%` lines in preprocessed text, with None for the definitions between them."""
+    parts: list[PercentLines | None] = []
+    for is_percent, tokens in groupby(raw, _is_percent_line):
+        parts += percent_lines([*tokens]) if is_percent else [None]
+    return parts
 
 
 def _is_percent_line(token: RawToken) -> bool:

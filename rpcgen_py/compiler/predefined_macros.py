@@ -41,3 +41,9 @@ def rpc_macros() -> frozenset[str]:
     """Return the macros of <rpc/rpc.h>, which C sees before the first `%` line."""
     text = (pkgutil.get_data("rpcgen_py.compiler", "builtin/rpc_macros.txt") or b"").decode()
     return frozenset(re.sub("#.*", "", text).split())
+
+
+def is_included_by_rpc(header: str) -> bool:
+    """Return whether <rpc/rpc.h> is known to include a header, so that it adds no macros later."""
+    guard = "_" + re.sub("[/.]", "_", header).upper()
+    return header == "rpc/rpc.h" or ("_" not in header and guard in rpc_macros())

@@ -18,10 +18,11 @@ import os
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import pcpp
 
+from rpcgen_py.compiler.conditions import evaluate_condition
 from rpcgen_py.compiler.predefined_macros import (
     COMPILER_MACRO,
     GCC_VERSION_MACROS,
@@ -30,7 +31,7 @@ from rpcgen_py.compiler.predefined_macros import (
 from rpcgen_py.compiler.source import MAX_BYTES, Position, SourceFile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from rpcgen_py.compiler.diagnostics import Report
 
@@ -55,9 +56,7 @@ MAX_ARGUMENT_TEXT: Final = 1 << 22
 A body such as `a##a` doubles the length of its argument.
 """
 
-MAX_SHIFT: Final = 63
-
-_SILENT_DIRECTIVES: Final = re.compile("pragma|ident|line|sccs|warning|[0-9]+")
+SILENT_DIRECTIVES: Final = re.compile("pragma|ident|line|sccs|warning|[0-9]+")
 """Directives that are ignored. A number is a line marker left by another preprocessor."""
 
 _NEED_NAME: Final = frozenset({"define", "undef", "ifdef", "ifndef"})
@@ -164,7 +163,7 @@ class PreprocessorRun(pcpp.Preprocessor):
         self._expansion_depth = 0
         self._copied_tokens = 0
         self._columns: dict[tuple[str, int], int] = {}  # last token's column, per line
-        self.evaluator = _limit_shifts(self.evaluator)
+        self.evaluator = evaluate_condition
         for name in ("__DATE__", "__TIME__"):  # so that the same input gives the same output
             del self.macros[name]
         for directory in include_dirs:
@@ -335,6 +334,10 @@ class PreprocessorRun(pcpp.Preprocessor):
         # Of all pragmas, only `#pragma once` has an effect.
         if name == "pragma" and [t.value for t in toks] != ["once"]:
             raise pcpp.OutputDirective(pcpp.Action.IgnoreAndRemove)
+        if name in {"elifdef", "elifndef"}:  # pcpp would skip it in silence after a false `#if`
+            test = "defined" if name == "elifdef" else "!defined"
+            self.report_here(f"'#{name}' depends on the C compiler; write '#elif {test} NAME'")
+            raise pcpp.OutputDirective(pcpp.Action.IgnoreAndRemove)
         if name in _NEED_NAME and (not toks or toks[0].type != "CPP_ID"):
             self.report_here(f"expected a name after '#{name}'")
         elif name in _OPERANDS and not toks:
@@ -359,7 +362,7 @@ class PreprocessorRun(pcpp.Preprocessor):
         """Handle `#error`, skip ignored directives, and report all others."""
         if directive.value == "error":
             self.report_here("".join(["#error ", *(token.value for token in toks)]))
-        elif not _SILENT_DIRECTIVES.fullmatch(directive.value):
+        elif not SILENT_DIRECTIVES.fullmatch(directive.value):
             message = f"expected a preprocessor directive, not '#{directive.value}'"
             self.report_here(f"{message}; begin a comment with //")
         return True
@@ -400,18 +403,3 @@ class PreprocessorRun(pcpp.Preprocessor):
         if self._copied_tokens > MAX_COPIED_TOKENS:
             self._stop("macros with arguments are used too often")
         return super().collect_args(tokenlist, ignore_errors)
-
-
-def _limit_shifts(evaluate: Callable[..., object]) -> Callable[..., object]:
-    """Limit shifts in `#if` expressions, since `1 << 9999999999` would exhaust memory."""
-
-    def evaluate_checked(tokens: list[pcpp.Token], **names: Any) -> object:
-        visible = [token for token in tokens if token.type not in {"CPP_WS", "CPP_LINECONT"}]
-        for operator, operand in zip(visible, [*visible[1:], None], strict=True):
-            if operator.type == "CPP_LSHIFT":
-                digits = operand.value.rstrip("uUlL") if operand else ""
-                if not digits.isdigit() or len(digits) > 2 or int(digits) > MAX_SHIFT:
-                    raise ValueError("a shift by more than 63")
-        return evaluate(tokens, **names)
-
-    return evaluate_checked

@@ -94,6 +94,7 @@ class _Resolver:
                 resolved.positions[definition.name] = node.position
                 sort_keys.append(self.table.module.sort_key(outer.position))
         self._check_shared_members()
+        self.constants.check_c_macros(self.table)
         for name in self.types.externals:
             module, _, type_name = externals[name].rpartition(".")
             resolved.definitions.insert(0, ir.External(name, module, type_name))
@@ -134,11 +135,6 @@ class _Resolver:
         value = (
             node.value if isinstance(node.value, str) else self.constants.evaluate_symbol(symbol)
         )
-        if isinstance(value, int) and node.name in self.table.c_defines:
-            c_value = self.constants.evaluate_c_macro(node.name, self.table)
-            if c_value not in {None, value}:
-                message = f"'{name}' is {value} here, but {c_value} in a %#define; remove one"
-                self.report.add(node.position, message)
         return None if value is None else ir.Const(name, value, node.doc)
 
     def resolve_enum(self, node: ast.Enum, name: str) -> ir.Enum:

@@ -41,11 +41,12 @@ def write(directory: Path, files: Mapping[str, str]) -> None:
 
 def our_values(directory: Path, names: Iterable[str]) -> dict[str, int | str]:
     """Return the values of those names that a.x can use without an error."""
-    source, path, names = (directory / "a.x").read_text(), directory / "ours.x", list(names)
+    source, path, names = (directory / "a.x").read_text(), directory / "ours/a.x", list(names)
+    path.parent.mkdir()
     while True:
         path.write_text(source + "".join(f"const OUR_{name} = {name};\n" for name in names))
         try:
-            definitions = load([path]).modules["ours"].definitions
+            definitions = load([path], include_dirs=[directory]).modules["a"].definitions
         except CompileError as error:
             rejected = re.findall(r"const OUR_(\w+)", str(error))
             if not rejected:
@@ -59,16 +60,20 @@ def our_values(directory: Path, names: Iterable[str]) -> dict[str, int | str]:
             }
 
 
-def assert_gcc_agrees(directory: Path, values: Mapping[str, int | str]) -> None:
-    """Compare values with those in rpcgen's header. Only gcc finds the headers in `hidden`."""
+def run_rpcgen(directory: Path) -> None:
     for source in directory.glob("[ab].x"):
-        header = source.with_suffix(".h").name
-        subprocess.run(["rpcgen", "-h", "-o", header, source.name], cwd=directory, check=True)
+        for option, output in (("-h", f"{source.stem}.h"), ("-c", f"{source.stem}_xdr.c")):
+            subprocess.run(["rpcgen", option, "-o", output, source.name], cwd=directory, check=True)
+
+
+def assert_gcc_agrees(directory: Path, values: Mapping[str, int | str]) -> None:
+    """Compare values with those in rpcgen's codecs. Only gcc finds the headers in `hidden`."""
+    run_rpcgen(directory)
     checks = (
         f'_Static_assert(({name}) + 0ULL == {int(value) % 2**64}ULL, "{name} is not {value}");'
         for name, value in values.items()
     )
-    write(directory, {"check.c": "\n".join(['#include "a.h"', *checks])})
+    write(directory, {"check.c": "\n".join(['#include "a_xdr.c"', *checks])})
     words = ["gcc", "-w", "-fsyntax-only", "-Ihidden", f"-I{TIRPC}", "check.c"]
     result = subprocess.run(words, cwd=directory, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")
@@ -103,6 +108,21 @@ def assert_gcc_agrees(directory: Path, values: Mapping[str, int | str]) -> None:
         ("#ifdef __GNUC__\nconst N = 32;\n#else\nconst N = 8;\n#endif", "", 32),
         ("#if __linux__\nconst N = 32;\n#else\nconst N = 8;\n#endif", "", 32),
         ("#if __GNUC__ >= 4\nconst N = 32;\n#else\nconst N = 8;\n#endif", "", None),
+        (percent(f"#include <stdio.h>\n{DEFAULT}"), "", 8),
+        (percent(f"#include <math.h>\n{DEFAULT}"), "", None),
+        (percent(f"#ifdef _A_H_RPCGEN\n{CHOICE}"), "", 32),
+        (percent(f'#include "b.h"\n#ifdef _B_H_RPCGEN\n{CHOICE}'), "", None),
+        (percent(f"#if 0\n#elifdef TRUE\n{CHOICE}"), "", None),
+        (percent(f"#if 0\n#elifndef SMALL\n{CHOICE}"), "", None),
+        (percent(f"#if 0\n#elifdef LARGE\n{CHOICE}"), "", 8),
+        ("#if 0\n#elifndef SMALL\nconst N = 32;\n#else\nconst N = 8;\n#endif", "", None),
+        ("#if -7 % 2 == -1\nconst N = 32;\n#else\nconst N = 8;\n#endif", "", 32),
+        (percent(f"#if 1 / 0\n{CHOICE}"), "", None),
+        (percent(f"#if 1 << 9999999999\n{CHOICE}"), "", None),
+        (percent(f"#if 'ab' == 24930\n{CHOICE}"), "", None),
+        ("enum e { N = 8 };\n%#define N N", "", 8),
+        ("const N = 8;\n%#define N 8", "", 8),
+        ("const N = 8;\n%#define N (char) 288", "", None),
         (
             OWN,
             '#include "config.h"\n#ifndef MAX_H\n#define MAX_H 1\n#endif\n#define N MAX_H',
@@ -123,6 +143,106 @@ def test_constant_has_value_of_gcc_or_none(
     assert values.get("N") == value
     if values:
         assert_gcc_agrees(tmp_path, values)
+
+
+USE = "typedef opaque id[N];"
+REDEFINE = "%#undef N\n%#define N 32"
+
+PRINT_SIZES = """\
+#include "a_xdr.c"
+int main(void) {
+    static id value[10];
+    printf("%zu %lu", sizeof(id), xdr_sizeof((xdrproc_t) xdr_id, value));
+}"""
+
+
+def sizes_in_c(directory: Path) -> list[int]:
+    """Return the size of the type `id` in C's memory, and on the wire."""
+    run_rpcgen(directory)
+    write(directory, {"main.c": PRINT_SIZES})
+    subprocess.run(["gcc", "-w", f"-I{TIRPC}", "main.c", "-ltirpc"], cwd=directory, check=True)
+    return [*map(int, subprocess.check_output([directory / "a.out"]).split())]
+
+
+@pytest.mark.parametrize(
+    ("source", "sizes"),
+    [
+        (f"%#define N 8\n{USE}\n{REDEFINE}", [8, 8]),
+        (f"#ifdef RPC_HDR\n%#define N 8\n#endif\n{USE}\n{REDEFINE}", [8, 32]),
+        (f"%#define M 8\n%#define N M\n{USE}\n%#undef M\n%#define M 32", [8, 8]),
+        (f'%#define N 8\n{USE}\n%#include "own.h"', [8, 8]),
+        (f"%#ifdef LARGE\n{percent(CHOICE)}\n%#define LARGE\n{USE}", [8, 32]),
+        (f"enum e {{ N = 8 }};\n{USE}\n#ifdef RPC_HDR\n%#define N 32\n#endif", [8, 32]),
+        (f"#ifdef RPC_HDR\n%enum {{ N = 8 }};\n#endif\n{USE}\n%#define N 32", [8, 32]),
+        (
+            f'%#define N 8\n%#pragma push_macro("N")\n{REDEFINE}\n%#pragma pop_macro("N")\n{USE}',
+            [8, 8],
+        ),
+    ],
+)
+def test_redefined_macro_is_rejected(tmp_path: Path, source: str, sizes: list[int]) -> None:
+    write(tmp_path, {"a.x": source, "own.h": "#undef N\n#define N 32"})
+    assert sizes_in_c(tmp_path) == sizes
+    with pytest.raises(CompileError, match=r"C may redefine it|but 32 in a %#define"):
+        load([tmp_path / "a.x"])
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        f"%#define N 8\n{REDEFINE}\n{USE}",
+        f"%#define N 32\n{USE}\n{REDEFINE}",
+        f"typedef int first;\n%#define N 32\n{USE}",
+    ],
+)
+def test_macro_with_one_value_at_all_uses_is_accepted(tmp_path: Path, source: str) -> None:
+    write(tmp_path, {"a.x": source})
+    assert sizes_in_c(tmp_path) == [32, 32]
+    assert load([tmp_path / "a.x"]).lookup(ir.Ref("a", "id")) == ir.Typedef(
+        "id", ir.FixedOpaque(32)
+    )
+
+
+OPERANDS = r"0 1 2 -7 63 010 3U -1U 5L 0x80000000 0xffffffffffffffff 'a' '\n' '\0' '\377' '\x80'"
+OPERATORS = "+ - * & | ^ && || == != < <= > >="
+
+
+def random_condition(rng: random.Random, depth: int) -> str:
+    """Return an expression whose result C defines: it has no zero divisor and no large shift."""
+    if not depth:
+        return rng.choice(OPERANDS.split())
+    a, b, c = (random_condition(rng, rng.randrange(depth)) for _ in range(3))
+    return rng.choice(
+        [
+            f"{a} {rng.choice(OPERATORS.split())} {b}",
+            f"({a} {rng.choice(OPERATORS.split())} {b})",
+            f"({a} {rng.choice('/%')} {rng.choice(['2', '-3', '5U'])})",
+            f"(({a}) {rng.choice(['<<', '>>'])} {rng.choice(['1', '31U', '63'])})",
+            f"{rng.choice('-+!~')} {a}",
+            f"{a} ? {b} : {c}",
+        ]
+    )
+
+
+def test_conditions_are_computed_as_by_gcc(tmp_path: Path) -> None:
+    rng = random.Random(1)  # noqa: S311 (no secret)
+    conditions = [
+        "-7%2 == -1",
+        "-7/2 == -3",
+        "-1 < 0U",
+        "-1 >> 1U < 0",
+        r"'\377' < 0",
+        "L'a' == 97",
+    ]
+    for _ in range(100):
+        number = random_condition(rng, 3)
+        conditions += [number, f"({number}) < 0", f"({number}) & 2"]
+    names = {f"N{i}": condition for i, condition in enumerate(conditions)}
+    blocks = (f"#if {condition}\n{CHOICE.replace('N', name)}" for name, condition in names.items())
+    write(tmp_path, {"a.x": percent("\n".join(blocks))})
+    values = our_values(tmp_path, names)
+    assert values.keys() == names.keys()
+    assert_gcc_agrees(tmp_path, values)
 
 
 def test_macros_of_gcc_are_never_taken_for_undefined(tmp_path: Path) -> None:
