@@ -63,8 +63,16 @@ class Comparison:
         new_by_version = _numbers_by_version(new_procedures)
         for key, old_part in _numbers_by_version(old_procedures).items():
             new_part = new_by_version.get(key, {})
-            for name, new_name in _renames(old_part, new_part).items():
+            renames = _renames(old_part, new_part)
+            for name, new_name in renames.items():
                 new_numbers[*key, name] = new_part[new_name]
+            self._report_possible_swaps(
+                [
+                    (old_procedures[*key, old_part[name]], new_procedures[*key, old_part[name]])
+                    for name, _ in _unclear_renames(old_part, new_part)
+                    if name not in renames
+                ]
+            )
         new_versions = versions_of(self._new)
         # Two programs can have the same numbers, so prefer a procedure that also has the same name.
         unchanged = {(numbers, str(new)): new for numbers, new in _declarations(self._new)}
@@ -86,6 +94,16 @@ class Comparison:
                 self._pairs.append((*results, (*path, "result")))
             elif not is_null or (program, version) not in new_versions:  # every version has NULL
                 self._report(path, f"{name} removed", self._old)
+
+    def _report_possible_swaps(
+        self, renamed: Sequence[tuple[QualifiedProcedure, QualifiedProcedure]]
+    ) -> None:
+        """Report procedures with unrelated new names, if their types would not show a swap."""
+        counts = Counter(_signature(self._old, old) for old, _ in renamed)
+        for old, new in renamed:
+            if counts[_signature(self._old, old)] > 1:
+                change = f"has the number of {old.procedure.name}; check that it means the same"
+                self._report(_path(self._new, new), change)
 
     def _compare_stored_types(self) -> None:
         """Compare types that no procedure uses, because they may describe file formats."""
@@ -122,8 +140,8 @@ class Comparison:
             new_module, new = new_constants.get(name, (module, None))
             if new is None:  # a new name with its value could mean something else
                 self._report((module, name), "removed", self._old)
-            elif new != old:
-                self._report((new_module, name), f"value {old!r} became {new!r}")
+            elif change := _describe_change(old, new):
+                self._report((new_module, name), change)
 
     def _compare_pairs(self) -> None:
         for pair in self._pairs:  # the list grows during the loop
@@ -251,13 +269,25 @@ def versions_of(unit: ir.Unit) -> set[tuple[int, ...]]:
     return {numbers[:2] for numbers, _ in _declarations(unit)}
 
 
-def _constants(unit: ir.Unit) -> dict[str, tuple[str, int | str]]:
-    """Return the module and the value of each constant, by name."""
+def _constants(unit: ir.Unit) -> dict[str, tuple[str, ir.Const]]:
+    """Return each constant after its module, by name."""
     return {
-        name: (module, definition.value)
+        name: (module, definition)
         for (module, name), definition in reversed(unit.index.items())
         if isinstance(definition, ir.Const) and not unit.modules[module].is_prebuilt
     }
+
+
+def _describe_change(old: ir.Const, new: ir.Const) -> str | None:
+    """Return how the value of a constant has changed, or None if it is the same."""
+    if type(old) is type(new) and old.value != new.value:
+        return f"value {old.value!r} became {new.value!r}"
+    if replace(old, doc="") == replace(new, doc=""):
+        return None
+    return (
+        f"cannot tell whether value {old.value!r} has changed, because only a C compiler can "
+        f"compute it; add missing headers with -I DIR, or set it with -D {old.name}=VALUE"
+    )
 
 
 def _renames(old: Mapping[str, int], new: Mapping[str, int]) -> dict[str, str]:
@@ -297,7 +327,7 @@ def _word_edit(old: Sequence[str], new: Sequence[str]) -> tuple[str, str] | None
 
 
 def _unclear_renames(old: Mapping[str, int], new: Mapping[str, int]) -> list[tuple[str, str]]:
-    """Return the old and new name of each renamed enum member that may have changed its meaning."""
+    """Return the old and new name of each renamed code that may have changed its meaning."""
     renames = _renames(old, new)
     added = {value: name for name, value in new.items() if name not in old}
     pairs = [
@@ -305,7 +335,7 @@ def _unclear_renames(old: Mapping[str, int], new: Mapping[str, int]) -> list[tup
         for name, value in old.items()
         if name not in new and value in added and new.get(renames.get(name, "")) != value
     ]
-    # A single member cannot have been swapped with another.
+    # A single code cannot have been swapped with another.
     return pairs if len(pairs) > 1 or any(name in renames for name, _ in pairs) else []
 
 
@@ -314,6 +344,11 @@ def _arguments(declaration: QualifiedProcedure) -> list[ir.Field]:
         ir.Field(parameter.name or f"argument {number}", parameter.type)
         for number, parameter in enumerate(declaration.procedure.parameters, 1)
     ]
+
+
+def _signature(unit: ir.Unit, declaration: QualifiedProcedure) -> tuple[ir.Type, ...]:
+    types = (*(field.type for field in _arguments(declaration)), declaration.procedure.result)
+    return tuple(_resolve_typedefs(unit, type_) for type_ in types)
 
 
 def _resolve_typedefs(unit: ir.Unit, type_: ir.Type) -> ir.Type:

@@ -111,6 +111,52 @@ def test_define_in_percent_line_is_compared(run: Run) -> None:
     assert run("diff old.x new.x")[:2] == (1, "new.x:1:1: FULL: value 1 became 2\n")
 
 
+DEFAULT = "%#ifndef N\n%#define N 8\n%#endif\n"
+PROCEDURES = "program P {{ version V {{ void {}(int) = 1; void {}(int) = 2; {} }} = 1; }} = 9;"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (
+            PROCEDURES.format("GET", "DROP", ""),
+            PROCEDURES.format("JOB_DROP", "JOB_GET", "void LIST(int) = 3;"),
+            "P.V.GET: number 1 became 2",
+        ),
+        (
+            PROCEDURES.format("GET", "DROP", ""),
+            PROCEDURES.format("REMOVE", "FETCH", "void LIST(int) = 3;"),
+            "P.V.REMOVE: has the number of GET; check that it means the same",
+        ),
+        (
+            PROCEDURES.format("GET", "DROP", "").replace("void GET", "int GET"),
+            PROCEDURES.format("FETCH", "REMOVE", "").replace("void FETCH", "int FETCH"),
+            "",
+        ),
+        ("%enum { OK, BUSY };", "%enum { BUSY, OK };", "OK: value 0 became 1"),
+        (
+            "%enum code {\n% OK = 1, /* fine, */\n% BUSY = 2\n%};",
+            "%enum code {\n% OK = 2, /* fine, */\n% BUSY = 1\n%};",
+            "new.x:3:1: BUSY: value 2 became 1",
+        ),
+        ("%enum { A = (int) 1, B, C };", "%enum { A = (int) 1, C, B };", "B: value '(int) 1 + 1'"),
+        ("%enum { OK, BUSY };", "%enum { OK };", "BUSY: removed"),
+        ("%enum { OK, BUSY };", "%enum { OK, BUSY, FULL };", ""),
+        (DEFAULT, f"%#include <stdio.h>\n{DEFAULT}", ""),
+        (DEFAULT, f"%#include <stdio.h>\n{DEFAULT.replace('8', '9')}", "N: value 8 became 9"),
+        (DEFAULT, f'%#include "config.h"\n{DEFAULT}', "N: cannot tell whether value 8 has changed"),
+        (f'%#include "config.h"\n{DEFAULT}', f'%#include "config.h"\n{DEFAULT}const A = 1;', ""),
+    ],
+)
+def test_exit_code_says_whether_a_code_has_changed(
+    run: Run, old: str, new: str, expected: str
+) -> None:
+    write({"old.x": old, "new.x": new})
+    code, out, _ = run("diff old.x new.x")
+    assert code == (1 if expected else 0)
+    assert expected in out
+
+
 @pytest.mark.usefixtures("repository")
 def test_moved_files_are_compared(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("api.x").unlink()

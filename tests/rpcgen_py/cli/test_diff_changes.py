@@ -430,7 +430,8 @@ def test_names_may_change_but_not_their_meaning(
         ("GET DROP", "JOB_GET JOB_DROP LIST", ""),
         ("GET DROP", "JOB_GET JOB_DROP QUEUE_GET QUEUE_DROP", ""),
         ("GET", "JOB_GET QUEUE_GET", ""),
-        ("JOB_GET JOB_DROP", "JOB_FETCH JOB_REMOVE JOB_LIST", ""),
+        ("JOB_GET JOB_DROP", "JOB_REMOVE JOB_FETCH JOB_LIST", "JOB_REMOVE JOB_FETCH"),
+        ("GET DROP", "FETCH DROP LIST", ""),
     ],
 )
 def test_added_procedure_does_not_hide_a_swap(
