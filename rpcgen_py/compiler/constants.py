@@ -85,7 +85,9 @@ class Constants:
         return self._values[symbol]
 
     def evaluate_c_macro(self, name: str, table: Table) -> int | None:
-        """Return the value of a `%#define`, or None if it has none. That is no error."""
+        """Return the value of a name in C, or None if it has none. That is no error."""
+        if (value := self._scope.c_definitions(table).values.get(name)) is not None:
+            return value
         meaning = self._scope.find_c_macro(name, table)
         if not isinstance(meaning, Symbol):
             return meaning
@@ -93,17 +95,23 @@ class Constants:
         return self.evaluate_symbol(replace(meaning, node=node))
 
     def check_c_macros(self, table: Table) -> None:
-        """Report each constant or enum member to which a `%#define` may give another value."""
-        for name in table.c_defines:
-            symbol = table.find(ast.Name((name,), table.c_defines[name][0][1]), (), ("constant",))
-            if symbol is None or (value := self.evaluate_symbol(symbol)) is None:
+        """Report each constant or enum member to which a macro of C may give another value."""
+        has_header = self._scope.has_c_header(table.module)
+        for symbol in table.symbols.values():
+            name = symbol.name
+            if symbol.kind != "constant" or not (has_header or name in table.c_defines):
                 continue
             definitions = self._scope.c_definitions(table)
-            c_value = self.evaluate_c_macro(name, table)
-            is_macro = name in definitions.redefined or definitions.macros.get(name, name) != name
-            if c_value != value and is_macro:
+            is_own = name in table.c_defines and (
+                name in definitions.macros or name in definitions.redefined
+            )
+            if not (is_own or name in definitions.late) or definitions.macros.get(name) == name:
+                continue
+            value, c_value = self.evaluate_symbol(symbol), self.evaluate_c_macro(name, table)
+            if value not in {None, c_value}:
                 other = "may have another value" if c_value is None else c_value
-                message = f"'{name}' is {value} here, but {other} in a %#define; remove one"
+                place = "a %#define" if name in table.c_defines else "a C header"
+                message = f"'{name}' is {value} here, but {other} in {place}; remove one"
                 self._report.add(symbol.position, message)
 
     def _dependencies(self, symbol: Symbol) -> list[Symbol]:

@@ -122,6 +122,13 @@ def assert_gcc_agrees(directory: Path, values: Mapping[str, int | str]) -> None:
         (percent(f"#if 'ab' == 24930\n{CHOICE}"), "", None),
         ("enum e { N = 8 };\n%#define N N", "", 8),
         ("const N = 8;\n%#define N 8", "", 8),
+        (f"const N = 32;\n{percent(DEFAULT)}", "", 32),
+        (f"const N = 32;\n{OWN}", DEFAULT, 32),
+        ("const N = 32;\n%#ifdef _KERNEL\n%#define N 8\n%#endif", "", 32),
+        (f"{OWN}\nconst N = 32;", "#ifndef OWN_H\n#define OWN_H\n#define N 8\n#endif", 32),
+        (f"const N = 8;\n{OWN}", "#define N 8", 8),
+        (f"const N = 8;\n{OWN}", "#undef N\n#define N 32", None),
+        ("const N = 8;\n%#ifdef N\n%#undef N\n%#define N 32\n%#endif", "", None),
         ("const N = 8;\n%#define N (char) 288", "", None),
         (
             OWN,
