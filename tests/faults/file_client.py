@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from kvstore._generated import nfs3
 from kvstore.api.nfs.handles import Handles
+from kvstore.api.nfs.late_calls import MIN_REPEAT_DELAY
 from rpcgen_py import AuthSys, expect
 from rpcgen_py.errors import RpcError
 from rpcgen_py.runtime.transport.client import connect
@@ -144,7 +145,7 @@ class FileClient(Recorder):
                 self._disconnect()
             if change is not None:
                 self._add(*change, start, NEVER)
-            self._stopped.wait(ERROR_PAUSE)
+            time.sleep(MIN_REPEAT_DELAY if is_repeated else ERROR_PAUSE)
         raise AssertionError(f"no node replies to {name}")
 
     def _connection(self) -> Calls:
