@@ -8,6 +8,7 @@ also crash or be killed.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -17,11 +18,14 @@ if TYPE_CHECKING:
 
 _STDOUT: Final = 1
 
+_OPTION_BEFORE_VALUE: Final = re.compile(r"-\w|--(?!tls$)[\w-]+")
+"""Matches an option whose value is the next word. Of the general options, only --tls has none."""
+
 
 def is_cluster_start(words: Sequence[str], commands: Container[str]) -> bool:
     """Return whether a command line is meant as `cluster start`, even if it cannot be parsed."""
     for index, word in enumerate(words):
-        if word in commands:
+        if word in commands and not (index and _OPTION_BEFORE_VALUE.fullmatch(words[index - 1])):
             next_word = words[index + 1 : index + 2]
             return word == "cluster" and {"status", "stop", "wipe", "logs"}.isdisjoint(next_word)
     return "start" in words
