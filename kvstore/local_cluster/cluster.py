@@ -22,6 +22,7 @@ from kvstore.engine.cluster.peers.cluster_key import ClusterKeyError, default_ke
 from kvstore.errors import KvError
 from kvstore.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.local_cluster.directory import ClusterError, ClusterMismatchError, create_certificates
+from kvstore.local_cluster.stale_entries import clean_up_after
 from kvstore.service.status import STATUS_PAGE
 from rpcgen_py import Address
 from rpcgen_py.errors import RpcError
@@ -114,10 +115,15 @@ def start(
                 if port
                 else listen_on_free_ports(FIRST_PORT if port is None else 0, count)
             )
+            if port is None and FIRST_PORT not in sockets:
+                ports = f"one of the ports {FIRST_PORT} to {FIRST_PORT + count - 1}"
+                taken = ports if count > 1 else f"port {FIRST_PORT}"
+                report(f"{taken} is in use, so the cluster gets free ports; to choose, use --port")
             if options.tls:
                 create_certificates(directory.certificates)
             directory.create(list(sockets))
         nodes = _load_nodes(directory, options)
+        clean_up_after(nodes)
         if options.port and options.port != nodes[0].port:
             nodes = _with_ports_from(options.port, nodes, directory)
             sockets = stack.enter_context(listen(node.port for node in nodes))
@@ -127,6 +133,7 @@ def start(
         stopped = [node for node in nodes if node.pid() is None]
         sockets = sockets or stack.enter_context(listen(node.port for node in stopped))
         with ExitStack() as on_failure:
+            on_failure.callback(clean_up_after, stopped)
             for node in stopped:
                 report(f"starting node {node.id} at {node.address}")
                 on_failure.callback(_stop_node, node)
@@ -481,20 +488,18 @@ def _locked_nodes(
 def _stop(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> None:
     for node in nodes:
         if node.pid() is None:
-            node.pid_file.unlink(missing_ok=True)
             continue
         report(f"stopping node {node.id}")
         if not _stop_node(node):
             report(f"node {node.id} did not stop in {GRACE:g} s and was killed; nothing is lost")
+    clean_up_after(nodes)
 
 
 def _stop_node(node: LocalNode) -> bool:
     try:
-        is_graceful = node.stop(GRACE)
+        return node.stop(GRACE)
     except PermissionError:
         raise ClusterError(f"node {node.id} is run by another user") from None
-    node.pid_file.unlink(missing_ok=True)
-    return is_graceful
 
 
 def wipe(directory: ClusterDirectory, report: Callable[[str], None]) -> None:

@@ -40,7 +40,7 @@ from kvstore.local_cluster.cluster_file import (
     read_ports,
     write_ports,
 )
-from kvstore.local_cluster.processes import running_clusters
+from kvstore.local_cluster.processes import cluster_directory_of, running_clusters
 from kvstore.storage.directory import FILE_NAMES, IDENTITY, DirectoryLock
 from kvstore.storage.errors import DirectoryLockedError, directory_error_message
 from kvstore.storage.preallocator import SPARE_NAME
@@ -130,14 +130,17 @@ class ClusterDirectory:
         return self._cluster_file.exists()
 
     def orphans(self) -> list[LocalNode]:
-        """Return the nodes of a cluster that still runs although its files were deleted."""
+        """Return the nodes of a cluster that still runs although it was deleted or moved."""
         ports = {} if self.exists() else running_clusters().get(self.path.resolve(), {})
         return [self._node(node_id, port) for node_id, port in ports.items()]
 
     def nodes(self) -> list[LocalNode]:
-        """Return the nodes of the cluster, also orphans. Raises `ClusterError` if there is none."""
+        """Return the nodes of the cluster, also orphans.
+
+        Raises `ClusterError` if there is none, or if it was moved here and still runs.
+        """
         try:
-            return [self._node(node_id, port) for node_id, port in read_ports(self.path).items()]
+            nodes = [self._node(node_id, port) for node_id, port in read_ports(self.path).items()]
         except FileNotFoundError:
             if orphans := self.orphans():
                 return orphans
@@ -151,13 +154,23 @@ class ClusterDirectory:
                 "directory node-ID: "
                 '{"nodes": [{"id": 1, "port": 9001}, ...]}'
             ) from None
+        for node in nodes:
+            with suppress(OSError, ValueError):  # the node does not run
+                origin = cluster_directory_of(int(node.pid_file.read_bytes()))
+                if origin is not None and not (origin / CLUSTER_FILE).exists():
+                    raise ClusterError(
+                        f"{self.path}: was moved while its nodes ran, and they keep their newest "
+                        f"data in {origin}; run kvctl cluster stop --dir={quote(str(origin))}, "
+                        "and then replace each node-*/data here with the one from there"
+                    )
+        return nodes
 
     def check_unused(self) -> None:
         """Raise `ClusterMismatchError` if a new cluster would take over or hide existing data."""
         if self.orphans():
             raise ClusterMismatchError(
-                f"{self.path}: was deleted, but its nodes still run; end them with kvctl cluster "
-                f"wipe --dir={quote(str(self.path))}, or with stop to keep their data"
+                f"{self.path}: was deleted or moved, but its nodes still run; end them with kvctl "
+                f"cluster wipe --dir={quote(str(self.path))}, or with stop to keep their data"
             )
         for name in sorted(path.name for path in self.path.iterdir()):
             if _RESERVED_NAME.fullmatch(name):
@@ -301,27 +314,25 @@ class LocalNode(NamedTuple):
 
     def pid(self) -> int | None:
         """Return the id of the node's process, or None if it is not running."""
-        try:
-            pid_file = self.pid_file.open(encoding="ascii")
-        except FileNotFoundError:
-            return self._find_process()
-        with pid_file:
+        with suppress(FileNotFoundError), self.pid_file.open(encoding="ascii") as pid_file:
             try:
                 fcntl.flock(pid_file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
                 return int(pid_file.read() or 0) or None  # empty while `launch` starts the process
-        return None
+        return self._find_process()
 
     def _find_process(self) -> int | None:
-        """Return the id of a process that `launch` started, although `pid_file` was deleted."""
-        deleted_file = f"{os.path.realpath(self.pid_file)} (deleted)"  # see proc_pid_fd(5)
+        """Return the id of a process that `launch` started, if `pid_file` was deleted or moved."""
+        directory = self.directory.parent.resolve()
         option = f"\0--advertise={self.address}\0".encode()
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):  # it has ended, or belongs to another user
-                if option in (process / "cmdline").read_bytes():
+                is_node = option in (process / "cmdline").read_bytes()
+                if is_node and cluster_directory_of(int(process.name)) == directory:
                     for descriptor in (process / "fd").iterdir():
                         with suppress(OSError):  # it was closed meanwhile
-                            if str(descriptor.readlink()) == deleted_file:
+                            # " (deleted)" may follow the name; see proc_pid_fd(5).
+                            if descriptor.readlink().name.startswith(self.pid_file.name):
                                 return int(process.name)
         return None
 

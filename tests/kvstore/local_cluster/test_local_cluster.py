@@ -19,6 +19,8 @@ from urllib.request import urlopen
 import pytest
 
 from kvstore.cli.exit_codes import ExitCode, SignalInterrupt
+from kvstore.cli.failed_start import is_cluster_start
+from kvstore.cli.main import COMMANDS, PROGRAM
 from kvstore.engine.cluster.peers.cluster_key import make_key
 from kvstore.local_cluster import cluster as local_cluster
 from kvstore.local_cluster.directory import (
@@ -240,12 +242,26 @@ def test_port_moves_cluster_away_from_another(directory: Path, tmp_path: Path) -
         ("--bogus cluster start", b"false\n"),
         ("cluster strat", b"false\n"),
         ("clutser start", b"false\n"),
+        ("--namespace watch cluster start --nodes=0", b"false\n"),
+        ("--namespce watch cluster start", b"false\n"),
+        ("--namespace cluster get --bogus", b""),
+        ("--tls put cluster start --bogus", b""),
+        ("-ojson put cluster start --bogus", b""),
         ("cluster stop --bogus", b""),
         ("put cluster start --bogus", b""),
     ],
 )
 def test_wrong_usage_of_start_fails_eval(line: str, output: bytes) -> None:
     assert kvctl(*line.split()).stdout == output
+
+
+def test_general_options_do_not_hide_the_command() -> None:
+    for action in PROGRAM.parser(())._actions:  # noqa: SLF001 (argparse has no public list)
+        if {"--help", "--version"}.isdisjoint(action.option_strings):  # these never fail
+            value = [] if action.nargs == 0 else ["watch"]
+            for option in action.option_strings:
+                assert is_cluster_start([option, *value, "cluster", "start"], COMMANDS)
+                assert not is_cluster_start([option, *value, "get", "start"], COMMANDS)
 
 
 def test_help_of_start_does_not_fail_eval() -> None:
@@ -280,6 +296,42 @@ def test_nodes_of_deleted_directory_are_found(directory: Path, commands: list[st
         assert not directory.exists()
     finally:
         node.stop(grace=60)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["stop", "wipe --yes"])
+@pytest.mark.parametrize("is_same_file_system", [True, False])
+def test_nodes_of_moved_directory_are_found(
+    directory: Path, tmp_path: Path, line: str, *, is_same_file_system: bool
+) -> None:
+    assert cluster(directory, "start", "-n", "1").returncode == 0
+    (node,) = ClusterDirectory(directory).nodes()
+    pid, new = node.pid(), tmp_path / "new"
+    try:
+        directory.rename(new)
+        if not is_same_file_system:  # mv then copies and deletes
+            shutil.copy(new / "node-1" / "kvd.pid", tmp_path)
+            (tmp_path / "kvd.pid").replace(new / "node-1" / "kvd.pid")
+        result = cluster(new, *line.split())
+        assert result.returncode == 1
+        assert f"kvctl cluster stop --dir={directory}".encode() in result.stderr
+        assert b"stopping node 1" in cluster(directory, *line.split()).stderr
+        assert not Path(f"/proc/{pid}/fd/1").exists()
+        assert cluster(new, *line.split()).returncode == 0
+    finally:
+        node.stop(grace=60)
+        node._replace(directory=new / "node-1").stop(grace=60)
+
+
+@pytest.mark.slow
+def test_copy_of_running_cluster_is_separate(directory: Path, tmp_path: Path) -> None:
+    assert cluster(directory, "start", "-n", "1").returncode == 0
+    pid, copy = node_pid(directory), tmp_path / "copy"
+    shutil.copytree(directory, copy, ignore=shutil.ignore_patterns("data"))
+    (copy / "node-1" / "kvd.pid").replace(directory / "node-1" / "kvd.pid")  # it has no lock
+    shutil.copy(directory / "node-1" / "kvd.pid", copy / "node-1")
+    assert cluster(copy, "wipe", "--yes").returncode == 0
+    assert node_pid(directory) == pid
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")

@@ -1,0 +1,42 @@
+"""The rpcbind entries that killed nodes leave behind.
+
+Once the cluster has moved to other ports, its nodes would take these for another cluster's.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from kvstore._generated import kv
+from kvstore.local_cluster.cluster_file import NO_RPCBIND_MARKER
+from kvstore.local_cluster.processes import is_kvd_running
+from rpcgen_py.errors import RpcError
+from rpcgen_py.lowlevel import format_universal_address, local_rpcbind, probe, remove_stale_entry
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from kvstore.local_cluster.directory import LocalNode
+
+
+def clean_up_after(nodes: Iterable[LocalNode]) -> None:
+    """Remove the pid files of nodes that have ended, and the entries that these nodes have left."""
+    ended = [node for node in nodes if node.pid_file.exists() and node.pid() is None]
+    # Once the cluster has given way to another one, an entry with its port may be the other's.
+    if ended and not ended[0].directory.with_name(NO_RPCBIND_MARKER).exists():
+        _remove_entries(ended)
+    for node in ended:
+        node.pid_file.unlink(missing_ok=True)
+
+
+def _remove_entries(nodes: Iterable[LocalNode]) -> None:
+    addresses = {f"{host}:{node.port}" for node in nodes for host in ("127.0.0.1", "[::1]")}
+    with suppress(RpcError), local_rpcbind(start=False, timeout=2.0) as rpcbind:
+        for entry in rpcbind.dump():
+            is_store = entry.program == kv.KV_V1.program
+            if is_store and format_universal_address(entry.address) in addresses:
+                state = probe(entry)
+                # A silent server has taken the port. It may be a frozen node of another cluster.
+                if state == "gone" or (state == "silent" and not is_kvd_running()):
+                    remove_stale_entry(rpcbind, entry)
