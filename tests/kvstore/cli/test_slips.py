@@ -78,8 +78,17 @@ def test_push_asks_before_deleting_most_keys(kvd: Kvd, store: kvstore.Store) -> 
     assert_refused(kvd, line, "has no file for 2 of the 3 keys below most/; ")
     assert run_at_terminal(b"n\n", f"--server={kvd.server}", *line.split()).returncode == 1
     assert [item.value for item in store.range(prefix="most/")] == [b"old"] * 3
-    kvd.ctl(*line.split(), "--yes")
+    result = kvctl(*line.split(), "--yes", server=kvd.server)
+    assert (result.returncode, result.stderr) == (0, b"kvctl: deleted most/b, most/c\n")
     assert [item.value for item in store.range(prefix="most/")] == [b"new"]
+
+
+@pytest.mark.usefixtures("store")
+@pytest.mark.parametrize("path", [".", "./c", "../c"])
+def test_push_with_swapped_arguments_is_refused(kvd: Kvd, path: str) -> None:
+    Path("c").mkdir()
+    Path("c/a").write_text("text")
+    assert_refused(kvd, f"sync --push {path} c/", "write PREFIX before DIR")
 
 
 @pytest.mark.parametrize("mode", ["", "--atomic"])
