@@ -110,6 +110,8 @@ def build_parser() -> OneLineErrorParser:
 def main() -> int:
     """Run the command and return its exit code."""
     parser = build_parser()
+    if not OPERATIONS.keys().isdisjoint(sys.argv[-2:-1]):
+        parser.error('put an expression in quotes, as in "5 + 3", or write: add 5 3')
     options = parser.parse_args(_expand_expressions(sys.argv[1:]))
     try:
         _split_host(options)
