@@ -490,7 +490,9 @@ def _stop(nodes: Sequence[LocalNode], report: Callable[[str], None]) -> None:
         if node.pid() is None:
             continue
         report(f"stopping node {node.id}")
-        if not _stop_node(node):
+        if _stop_node(node):
+            node.pid_file.unlink(missing_ok=True)  # it has left rpcbind itself
+        else:
             report(f"node {node.id} did not stop in {GRACE:g} s and was killed; nothing is lost")
     clean_up_after(nodes)
 
