@@ -17,8 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
 
     from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.preprocessor import RawToken
-    from rpcgen_py.compiler.source import PercentLines
+    from rpcgen_py.compiler.source import PercentLines, RawToken
 
 Kind: TypeAlias = Literal["word", "number", "string", "character", "sizeof", "punctuator", "end"]
 

@@ -28,7 +28,7 @@ from rpcgen_py.compiler.predefined_macros import (
     GCC_VERSION_MACROS,
     PLATFORM_MACROS,
 )
-from rpcgen_py.compiler.source import MAX_BYTES, Position, SourceFile
+from rpcgen_py.compiler.source import MAX_BYTES, Position, RawToken, SourceFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -61,16 +61,6 @@ SILENT_DIRECTIVES: Final = re.compile("pragma|ident|line|sccs|warning|[0-9]+")
 
 _NEED_NAME: Final = frozenset({"define", "undef", "ifdef", "ifndef"})
 _OPERANDS: Final = {"include": "a file name", "if": "an expression", "elif": "an expression"}
-
-
-@dataclass(frozen=True, slots=True)
-class RawToken:
-    """A pcpp token. `macro` is the outermost macro that produced it, if any."""
-
-    kind: str
-    text: str
-    position: Position
-    macro: str | None
 
 
 @dataclass(frozen=True, slots=True)
