@@ -172,14 +172,17 @@ class MountedVolume:
         ).resok.verf
 
     def open(self, path: str) -> nfs3.nfs_fh3:
-        """Open a file as `> path` does: create or truncate it."""
+        """Open a file as `> path` does: create or truncate it.
+
+        Like Linux, create it if it is deleted between the lookup and the truncation.
+        """
         try:
             handle = self.find(path)
+            self.set(handle, size_attributes(0))
         except StatusError as error:
-            if error.status != Status.NFS3ERR_NOENT:
+            if error.status not in {Status.NFS3ERR_NOENT, Status.NFS3ERR_STALE}:
                 raise
             return self.create(path)
-        self.set(handle, size_attributes(0))
         return handle
 
     def save(self, path: str, data: bytes) -> None:
