@@ -33,6 +33,9 @@ SETUP = "mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /dev/shm && ip link s
 RPCBIND = "mkdir /run/rpcbind && chown _rpc /run/rpcbind && exec rpcbind -f"
 NO_RPCBIND = "exec sleep infinity"
 
+RPCBIND_LISTENS = ":006F 00000000:0000 0A"
+"""A listener at port 111 in `/proc/net/tcp`. rpcbind opens its Unix and UDP sockets before it."""
+
 ENVIRONMENT = os.environ | {"XDG_RUNTIME_DIR": "/run/user"}
 """The environment of commands on a private host. Their runtime directory is private, too."""
 
@@ -140,13 +143,14 @@ class PrivateHost:
     def _wait_until_ready(self) -> None:
         name = "rpcbind" if self._has_rpcbind else "sleep"
         comm = Path(f"/proc/{self._holder.pid}/comm")
-        socket = Path(f"/proc/{self._holder.pid}/root/run/rpcbind.sock")
+        sockets = Path(f"/proc/{self._holder.pid}/net/tcp")
         end = time.monotonic() + READY_WITHIN
         while time.monotonic() < end:
             if self._holder.poll() is not None:
                 break
-            is_listening = socket.exists() or not self._has_rpcbind
-            if comm.read_text().strip() == name and is_listening:
+            if comm.read_text().strip() == name and (
+                not self._has_rpcbind or RPCBIND_LISTENS in sockets.read_text()
+            ):
                 return
             time.sleep(0.01)
         pytest.fail("the private host did not start")

@@ -119,7 +119,8 @@ def put(cluster: Cluster, value: str) -> None:
 
 def copy_node(cluster: Cluster, node: int, directory: Path) -> Kvd:
     """Return a node that runs on a copy of a member's directory, at another address."""
-    shutil.copytree(cluster.nodes[node].directory, directory)
+    temporary = shutil.ignore_patterns("*.new")  # a running node may rename them during the copy
+    shutil.copytree(cluster.nodes[node].directory, directory, ignore=temporary)
     (port,) = free_ports(1)
     peers = cluster.servers_of(cluster.others(node))
     return Kvd(directory, f"--id={node}", f"--peers={peers}", port=port)
