@@ -111,7 +111,7 @@ def handle_change(
                 fences=self.volume.fences,
             )
             reply = await execute(self, arg, call)
-            if reply.status == Status.NFS3ERR_JUKEBOX:
+            if reply.status == Status.NFS3ERR_JUKEBOX and not context.cancelled():
                 connection.record_deferral(call, arg, self.volume.revision)
             else:
                 connection.record_result(context, arg)

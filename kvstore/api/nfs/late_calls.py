@@ -92,10 +92,10 @@ def outdated_error() -> RequestError:
 
 
 class _DeferredCall(NamedTuple):
-    """A call that got NFS3ERR_JUKEBOX: its first and last xid, and when it got that reply."""
+    """A call that got NFS3ERR_JUKEBOX: its first xid, the xid of that reply, and when it came."""
 
     first_xid: int
-    last_xid: int
+    reply_xid: int
     revision: int
     time: float
 
@@ -108,7 +108,7 @@ class ClientConnection:
         self.revision = 0
         """A revision after which the client still used this connection, or 0 if none is known."""
         self.used_at = connected_at
-        """The same as a time of this node. Another connection that is younger may replace it."""
+        """A `monotonic` time at which the client still used this connection."""
         self.is_new = True
         """True until the first call that may change something."""
         self.is_mount = False
@@ -125,6 +125,8 @@ class ClientConnection:
         connection: ClientConnection | None = context.state.get(_STATE_KEY)
         if connection is None:
             connection = context.state[_STATE_KEY] = cls(context.connected_at)
+            # `_Reconnections` keeps the connection after it has closed.
+            context.on_disconnect(connection._deferred_calls.clear)
         return connection
 
     def record_mount(self, revision: int) -> None:
@@ -147,7 +149,7 @@ class ClientConnection:
         if not calls or (deferred_call := calls.get(digest := _digest(context, arg))) is None:
             return context.xid
         has_waited = monotonic() >= deferred_call.time + MIN_REPEAT_DELAY
-        if has_waited and deferred_call.last_xid != context.xid:  # it is not merely retransmitted
+        if has_waited and deferred_call.reply_xid != context.xid:  # it is not only retransmitted
             del calls[digest]
             self.revision = max(self.revision, deferred_call.revision)
             self.used_at = max(self.used_at, deferred_call.time)
@@ -205,9 +207,10 @@ class _Reconnections:
         )
 
 
-def _precedes(*xids: int) -> bool:
+def _precedes(xid: int, other: int) -> bool:
     """Return whether an xid comes shortly before another. Linux counts in its own byte order."""
-    swapped = [int.from_bytes(xid.to_bytes(4), "little") for xid in xids]
+    xids = xid, other
+    swapped = [int.from_bytes(number.to_bytes(4), "little") for number in xids]
     return any(0 < (second - first) % 2**32 < _XID_DISTANCE for first, second in (xids, swapped))
 
 

@@ -227,6 +227,17 @@ def test_client_with_many_deferred_calls_gets_through(monkeypatch: pytest.Monkey
     assert connection.revision == 7
 
 
+def test_closed_connection_keeps_no_deferred_calls() -> None:
+    context = context_with(xid=1)
+    context.state = {}
+    connection = ClientConnection.of(context)
+    connection.record_deferral(Mock(context=context, xid=1), b"call", revision=7)
+    assert connection.record_arrival(context_with(xid=2), b"call") == 1
+    (disconnect,) = context.on_disconnect.call_args.args
+    disconnect()
+    assert connection.record_arrival(context_with(xid=2), b"call") == 2
+
+
 def context_with(xid: int) -> Any:
     return Mock(xid=xid, procedure=Mock(number=7, pack_args=bytes))
 
