@@ -104,7 +104,7 @@ class ServerQuotas:
         self._call_size += size
         turns, was_full = self.turns, self.turns.is_full
         turns.is_full = (
-            self._call_count >= self._max_calls or self._call_size >= self.limits.max_buffered
+            self._call_count >= self._max_calls or self._call_size >= self.limits.max_call_bytes
         )
         if was_full and not turns.is_full:
             turns.schedule_round()
@@ -118,7 +118,7 @@ class ServerQuotas:
         limits = self.limits
         extra_calls = limits.max_connections if is_first else 0
         extra_size = extra_calls * SMALL_CALL if size < SMALL_CALL else 0
-        if self._call_size >= limits.max_buffered + extra_size:
+        if self._call_size >= limits.max_call_bytes + extra_size:
             return "call_bytes"
         return "calls" if self._call_count >= self._max_calls + extra_calls else None
 

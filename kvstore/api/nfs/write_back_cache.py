@@ -40,6 +40,7 @@ from kvstore.api.nfs import attributes, names
 from kvstore.api.nfs.attributes import Attributes
 from kvstore.api.nfs.late_calls import client_host, client_id, outdated_error
 from kvstore.api.nfs.store import InProcessCall, compare, delete, put
+from kvstore.memory import Share
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import prefix_end
 from kvstore.service.policy import Operation
@@ -140,6 +141,7 @@ class WriteBackCache:
         self._fences = fences
         self._drafts: dict[tuple[Client, bytes], _Draft] = {}
         self._bytes = 0
+        self._max_bytes = Share.FILE_WRITES.size(MAX_DRAFT_BYTES)
         self._next_search = 0.0
         self._outdated: set[bytes] = set()
         """Marks that are no longer needed, because the client has seen newer data."""
@@ -535,11 +537,11 @@ class WriteBackCache:
                 return
 
     def _make_room(self) -> None:
-        if len(self._drafts) < MAX_DRAFTS and self._bytes < MAX_DRAFT_BYTES:
+        if len(self._drafts) < MAX_DRAFTS and self._bytes < self._max_bytes:
             return
         for key in [key for key, draft in self._drafts.items() if not draft.lock.locked()]:
             self._drop(key)
-            if len(self._drafts) < MAX_DRAFTS and self._bytes < MAX_DRAFT_BYTES:
+            if len(self._drafts) < MAX_DRAFTS and self._bytes < self._max_bytes:
                 return
 
     def _drop(self, key: tuple[Client, bytes]) -> None:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import ctypes
 import logging
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from kvstore.engine.cluster.node.heap import KeyPromoter, MallocTrimmer
 from kvstore.engine.cluster.node.recovery import KEPT_SIZE
 from kvstore.engine.cluster.node.resource_monitor import ResourceMonitor
 from kvstore.engine.cluster.node.snapshotter import SnapshotPolicy, Snapshotter
 from kvstore.engine.errors import no_space_error
-from kvstore.memory import available_memory
+from kvstore.memory import Share, available_memory
 from kvstore.raft.log import encoded_size
 from kvstore.storage.directory import write_last_led_term
 
@@ -76,6 +76,8 @@ class DiskManager:
             free_files=lambda: vfs.free_files(config.data_dir),
         )
         self._trimmer = MallocTrimmer()
+        self._promoter = KeyPromoter()
+        self._promoter.promote(recovered.state_machine)
         self._checked_at = 0
         self._is_reclaiming = self._is_stopped = False
         self._led_term = recovered.led_term
@@ -89,7 +91,7 @@ class DiskManager:
             or SnapshotPolicy(
                 min_log_size=config.min_log_size,
                 short_log_size=config.segment_size,
-                kept_size=min(KEPT_SIZE, config.min_log_size // 2),
+                kept_size=Share.LOG.size(min(KEPT_SIZE, config.min_log_size // 2)),
             ),
             log_size=recovered.log_size,
             worker=worker,
@@ -111,7 +113,8 @@ class DiskManager:
         if now - self._checked_at >= _CHECK_INTERVAL_NS:
             self._checked_at = now
             self._check_space_now()
-        state_machine = self._replica().state_machine
+            self._promoter.promote(replica.state_machine)
+        state_machine = replica.state_machine
         # Everything that was written and is no longer in the data was removed.
         removed = state_machine.written_bytes - state_machine.data_bytes
         if self._trimmer.is_due(
@@ -157,6 +160,15 @@ class DiskManager:
     def no_space(self) -> str:
         """Return a message if disk space or memory is low, otherwise ""."""
         return self._space.alarm_message() or self._writer.disk_full_reason or ""
+
+    def max_history(self) -> int:
+        """Return how many bytes of old versions this node has room for."""
+        return self._space.max_history
+
+    @property
+    def is_short(self) -> bool:
+        """True if disk space or memory was low at the last check, or has become so since."""
+        return self._space.is_short
 
     def is_damaged(self) -> bool:
         """Return True if damaged or missing files were found on the disk since the node started."""
@@ -238,60 +250,3 @@ class DiskWorker:
         except Exception as cause:  # noqa: BLE001 (passed to the callback)
             error = cause
         self._loop.call_soon_threadsafe(callback, result, error)
-
-
-TRIM_INTERVAL_NS: Final = 1_000_000_000
-"""Minimum time between calls to `MallocTrimmer.release`."""
-MIN_TRIMMED_BYTES: Final = 16 << 20
-"""Bytes that must be written or removed before it is worthwhile to return memory."""
-# Parameters of mallopt(3), numbered as in glibc's malloc.h, and the values to set.
-_M_MMAP_THRESHOLD: Final = -3
-_MIN_MAPPED_BYTES: Final = 8 << 20
-"""Blocks of at least this size get their own pages, which glibc returns as soon as they are freed.
-Without a fixed value, glibc raises this limit over time."""
-_M_TRIM_THRESHOLD: Final = -1
-_MAX_FREE_BYTES: Final = 64 << 20
-"""Free bytes that glibc keeps until `release` is called. If it returned them earlier, a node with
-large values would spend half of its CPU time on getting the same pages back from the kernel."""
-
-
-class MallocTrimmer:
-    """Returns freed memory to the operating system. Does nothing without glibc.
-
-    A busy node allocates and frees hundreds of megabytes. glibc keeps most of what is freed, so the
-    process would stay at its peak size. To prevent this, memory is returned after many bytes were
-    written or removed, and again a second later.
-    """
-
-    def __init__(self) -> None:
-        """Configure the allocator of this process."""
-        library = ctypes.CDLL(None)
-        self._trim = getattr(library, "malloc_trim", None)
-        if self._trim is not None:
-            library.mallopt(_M_MMAP_THRESHOLD, _MIN_MAPPED_BYTES)
-            library.mallopt(_M_TRIM_THRESHOLD, _MAX_FREE_BYTES)
-        self._checked_at = 0
-        self._processed_bytes = 0
-        self._must_repeat = False
-        """True if the next check returns memory even if little was written since the last one."""
-
-    def is_due(self, now: int, processed_bytes: int, *, is_short: bool) -> bool:
-        """Return whether to call `release`. `now` is in nanoseconds.
-
-        `processed_bytes` is the number of bytes written and removed so far. If `is_short`, memory
-        is low, so all freed memory should be returned: the kernel counts it as used.
-        """
-        if self._trim is None or now - self._checked_at < TRIM_INTERVAL_NS:
-            return False
-        self._checked_at = now
-        # The count can decrease when a snapshot replaces the state.
-        has_large_changes = abs(processed_bytes - self._processed_bytes) >= MIN_TRIMMED_BYTES
-        is_due = has_large_changes or self._must_repeat or is_short
-        if is_due:
-            self._processed_bytes, self._must_repeat = processed_bytes, has_large_changes
-        return is_due
-
-    def release(self) -> None:
-        """Return free memory. This blocks allocation in other threads for up to 1 ms per MB."""
-        if self._trim is not None:
-            self._trim(0)

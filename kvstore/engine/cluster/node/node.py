@@ -17,15 +17,17 @@ from kvstore.engine.cluster.node.deleted_files import DeletedFileDetector
 from kvstore.engine.cluster.node.reader import Reader
 from kvstore.engine.cluster.node.recovery import recover
 from kvstore.engine.cluster.node.scanning_changes import ScanningChanges
+from kvstore.engine.cluster.node.space_waiters import SpaceWaiters
 from kvstore.engine.cluster.node.status import status_of
 from kvstore.engine.cluster.node.storage import NoCache, NodeStorage, open_segment
 from kvstore.engine.cluster.replica.compaction import Retention
 from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError, ReplicaInterfaces
 from kvstore.engine.cluster.replica.maintenance import Maintenance, MaintenanceOptions
-from kvstore.engine.cluster.replica.options import THIS_RELEASE, ReplicaOptions
+from kvstore.engine.cluster.replica.options import MAX_LOG_BYTES, THIS_RELEASE, ReplicaOptions
 from kvstore.engine.cluster.replica.replica import Replica
-from kvstore.engine.errors import NodeError, deadline_error
+from kvstore.engine.errors import NodeError, SpaceShortageError, deadline_error
 from kvstore.engine.interface import future_callback
+from kvstore.memory import Share
 from kvstore.mvcc.log_commands import check_change, check_put, may_scan_keys
 from kvstore.raft.state import Role
 
@@ -137,6 +139,7 @@ class Node(Reader):
         network, chunks, self._others = connect(self)
         self.storage = NodeStorage(config, vfs, recovered, segment, chunks, lambda: self.replica)
         worker, writer, disk = self.storage.worker, self.storage.writer, self.storage.disk_manager
+        self._space_waiters = SpaceWaiters(config.space_wait, lambda: disk.is_short)
         max_entry_bytes = recovered.wal.max_entry_data
         replica = Replica(
             ReplicaOptions(
@@ -145,6 +148,7 @@ class Node(Reader):
                 tick_ns=int(config.tick * 1e9),
                 max_batch_bytes=min(max_entry_bytes, config.max_batch_bytes),
                 max_entry_bytes=min(max_entry_bytes, raft.ENTRY_DATA_MAX),
+                max_log_bytes=Share.UNAPPLIED_LOG.size(MAX_LOG_BYTES),
                 apply_slice_ns=int(config.apply_slice * 1e9),
             ),
             ReplicaInterfaces(
@@ -185,6 +189,7 @@ class Node(Reader):
             writer.slowness,
             writer.is_hung,
             disk.is_damaged,
+            disk.max_history,
         )
         self._deleted_file_detector = DeletedFileDetector(
             config, vfs, lock, recovered, worker, writer, disk.snapshots, replica
@@ -201,11 +206,13 @@ class Node(Reader):
         self._ticker = self._loop.call_later(self.config.tick, self._tick)
         self.replica.tick()
         self.storage.disk_manager.tick(self._clock.now())
+        self._space_waiters.tick(is_leader=self.replica.is_leader)
         self._deleted_file_detector.tick(self._clock.now())
         self.maintenance.tick()
 
     def _fail(self, reason: str) -> None:
         self._failure.set_result(reason)
+        self._loop.call_soon(partial(self._space_waiters.tick, is_leader=False))
         if not self.ready.done():
             self.ready.set_exception(NodeUnavailableError(reason))
 
@@ -217,6 +224,7 @@ class Node(Reader):
         """Finish the pending changes, accept no new ones, and close the log and shared memory."""
         replica, loop = self.replica, self._loop
         replica.stop()
+        self._space_waiters.tick(is_leader=False)
         deadline = loop.time() + STOP_TIMEOUT
         while not replica.is_idle and loop.time() < deadline:  # noqa: ASYNC110 (there is no event)
             await asyncio.sleep(0.001)
@@ -281,6 +289,20 @@ class Node(Reader):
                 self._scanning_changes.add(propose, callback, peer, deadline)
                 return
             callback = partial(self.large_replies.add_change, peer, callback)
+        try:
+            self._propose_now(command, deadline, wait, callback)
+        except SpaceShortageError:
+            retry = partial(self._propose_now, command, deadline, wait, callback)
+            if not self._space_waiters.add(retry, callback, deadline):
+                raise
+
+    def _propose_now(
+        self,
+        command: commands.command,
+        deadline: float,
+        wait: int,
+        callback: Callable[[Commit | RequestError], None],
+    ) -> None:
         deadlines = self._deadlines
         self.replica.proposals.propose(command, deadlines.boot_time(deadline), callback, wait)
         if deadlines.sweep_timer is None:

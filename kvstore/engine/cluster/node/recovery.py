@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -11,6 +12,7 @@ from kvstore._generated import command as commands
 from kvstore._generated import raft
 from kvstore.engine.cluster.replica.interfaces import unknown_format_error
 from kvstore.engine.cluster.replica.options import THIS_RELEASE
+from kvstore.memory import Share
 from kvstore.mvcc.keyspace import CLUSTER
 from kvstore.mvcc.log_commands import UnknownCommandError, replace_policy
 from kvstore.mvcc.members import members_of
@@ -51,8 +53,6 @@ if TYPE_CHECKING:
 KEPT_SIZE: Final = 32 << 20
 """Size in bytes of the newest entries, which stay in memory for followers that are a little
 behind."""
-_COLLECT_INTERVAL: Final = 256
-"""Replay removes up to this many compacted versions every time it has applied this many entries."""
 
 
 class Recovered(NamedTuple):
@@ -136,7 +136,7 @@ def recover(
     state_machine = release.state_machine() if newest is None else _restore(newest, release)
     # The ids of this cluster and of those that it has replaced. Only snapshots contain them.
     state_machine.clusters = state_machine.clusters or (owner.cluster_id,)
-    kept_segments = -(-KEPT_SIZE // segment_size)  # rounded up
+    kept_segments = -(-Share.LOG.size(KEPT_SIZE) // segment_size)  # rounded up
     replay = Replay(state_machine, release, config.node_id, kept_segments)
     stored_log = read_log(vfs, directory, owner, replay.apply_committed)
     wal, log = Wal(stored_log, segment_size=segment_size, new_salt=new_salt), stored_log.log
@@ -372,8 +372,7 @@ class Replay:
                     f"entry {entry.index} cannot be applied", error
                 ) from None
             self.log_size += ENTRY_OVERHEAD + len(entry.data)
-            if not entry.index % _COLLECT_INTERVAL:
-                state_machine.collect(_COLLECT_INTERVAL)
+        state_machine.collect(sys.maxsize)
         self._last_indices.append(log.last_index)
         log.drop(min(state_machine.applied_index, self._last_indices[0]))
 

@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
 from kvstore.engine.errors import no_space_error
-from kvstore.memory import Memory, available_memory
+from kvstore.memory import Memory, Share, available_memory
 from kvstore.raft.log import payload_size
 
 if TYPE_CHECKING:
@@ -62,6 +62,16 @@ _MIN_FREE_FILES: Final = 16
 
 _COPIES_IN_MEMORY: Final = 2
 """Copies of a change in memory: one in the log, and one in the data."""
+
+_DISK_SHARE_OF_HISTORY: Final = 8
+"""Old versions may take an eighth of the free disk space.
+
+They need it up to three times: in the newest snapshot, in the log after it, and in the next one.
+"""
+
+MIN_HISTORY: Final = 8 << 20
+"""Bytes of old versions that every node asks to keep. Watches need them, and the least of all
+members counts, even if other programs have filled its disk."""
 
 
 class ResourceMonitor:
@@ -109,9 +119,25 @@ class ResourceMonitor:
         return 2 * self._segment_size + int(snapshot * _SNAPSHOT_MARGIN)
 
     @property
+    def max_history(self) -> int:
+        """Bytes of old versions that the node has room for, in its memory and on its disk."""
+        share = min(self._memory.limit // Share.HISTORY, self.free // _DISK_SHARE_OF_HISTORY)
+        return max(share, MIN_HISTORY)
+
+    @property
+    def spare_disk(self) -> int:
+        """Bytes that can be written to the disk before the reserve is reached."""
+        return self.free - self._unwritten - self._accepted - self.reserve
+
+    @property
+    def spare_memory(self) -> int:
+        """Bytes of memory that were free at the last check, beyond the reserve."""
+        return self._memory.free - self._memory.reserve
+
+    @property
     def is_stale(self) -> bool:
         """True if the disk should be checked again, because many bytes were accepted."""
-        return self._accepted >= self._segment_size
+        return self._accepted >= min(self._segment_size, self._memory.reserve // 8)
 
     def check(self, snapshot_size: int, unwritten: int = 0) -> ResourceLevel:
         """Check the disk and the memory. Raises `OSError`.
@@ -138,11 +164,10 @@ class ResourceMonitor:
             self.level = ResourceLevel.RESERVE
         if self.level is ResourceLevel.ENOUGH:
             self._largest_rejected = 0
-            spare = self.free - unwritten - self.reserve
             self._quick_room = min(
                 # Each byte also makes the next snapshot, and with it the reserve, larger.
-                int(spare / (1 + _SNAPSHOT_MARGIN)),
-                (self._memory.free - self._memory.reserve) // _COPIES_IN_MEMORY - unwritten,
+                int(self.spare_disk / (1 + _SNAPSHOT_MARGIN)),
+                self.spare_memory // _COPIES_IN_MEMORY - unwritten,
                 self._segment_size,
             )
         else:

@@ -20,7 +20,6 @@ import logging
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -66,6 +65,10 @@ class Pinnable(Loadable, Protocol):
     @property
     def snapshot_bytes(self) -> int:
         """The approximate size of a snapshot."""
+
+    @property
+    def written_bytes(self) -> int:
+        """The memory of all versions that were written so far."""
 
     def pin(self) -> PinnedState:
         """Pin the current state, so that it stays readable while changes continue."""
@@ -145,15 +148,17 @@ class Snapshotter(Generic[StateMachineType]):
         index, size = (newest.point.index, newest.size) if newest is not None else (0, 0)
         # Replace a damaged snapshot at once. A follower may also need a newer one.
         is_needed = self._raft_log.wants_snapshot or (newest is None and self.is_damaged)
+        log_size = self._raft_log.size() - self._log_size_at_snapshot
         if is_needed or self._policy.is_due(
             state_machine.applied_index - index,
-            self._raft_log.size() - self._log_size_at_snapshot,
+            log_size,
             size,
             # Compare two estimates, because the file's exact size may differ from both.
             max(self._state_size_at_snapshot - state_machine.snapshot_bytes, 0)
             if newest is not None
             else 0,
-            is_space_short=self._space.is_short,
+            # On a small disk, drop the log before changes have to wait for that.
+            is_space_short=self._space.is_short or log_size > self._space.spare_disk,
         ):
             self.make()
 
@@ -168,7 +173,7 @@ class Snapshotter(Generic[StateMachineType]):
             self._pinned_index = index
             callback = partial(self._on_made, state_machine.snapshot_bytes, self._raft_log.size())
             # The task starts itself, and calls `callback` when done.
-            SnapshotWriteTask(state_machine.pin(), self._store, self._worker, callback)
+            SnapshotWriteTask(state_machine, self._store, self._worker, callback)
 
     def _on_made(
         self, state_size: int, log_size: int, file: SnapshotFile | None, error: Exception | None
@@ -220,7 +225,8 @@ class Snapshotter(Generic[StateMachineType]):
         if self._pinned_index and raft_log.wants_snapshot:
             last_unneeded = min(last_unneeded, self._pinned_index)
         if last_unneeded < last:
-            if size <= self._room_factor * self._usual_room:
+            # A follower that is behind must not take the memory that changes need.
+            if size <= min(self._room_factor * self._usual_room, self._space.spare_memory):
                 last = last_unneeded
             else:
                 log.warning("a follower is %d bytes behind, and needs a new snapshot", size)
@@ -409,7 +415,16 @@ PIECES_PER_TURN: Final = 2
 """Pieces to encode per loop iteration. Each blocks the event loop for up to a millisecond."""
 
 BATCH_SIZE: Final = 1 << 20
-"""Number of bytes that are passed to the worker at once."""
+"""Number of bytes that are passed to the worker at once, unless the snapshot has to catch up."""
+
+MAX_BATCH_SIZE: Final = 8 << 20
+
+_PACE: Final = 2
+"""Bytes of the snapshot to encode for each byte that changes write meanwhile.
+
+No old version is removed while a snapshot is written. At a fixed rate, enough writers would fill
+the memory before it ends. At this pace, they add at most half of its size.
+"""
 
 
 class SnapshotWriteTask:
@@ -421,27 +436,39 @@ class SnapshotWriteTask:
 
     def __init__(
         self,
-        pin: PinnedState,
+        state_machine: Pinnable,
         store: SnapshotStore,
         worker: DiskExecutor,
         callback: Callable[[SnapshotFile | None, Exception | None], None],
     ) -> None:
-        """Start in the next iteration of the event loop."""
-        self._pin = pin
+        """Pin the state, and start in the next iteration of the event loop."""
+        self._state_machine = state_machine
+        self._pin = state_machine.pin()
+        self._written_bytes = state_machine.written_bytes
+        """The state machine's `written_bytes` that the pieces so far keep pace with."""
         self._store = store
         self._worker = worker
         self._callback = callback
-        self._pieces = pin.pieces()
+        self._pieces = self._pin.pieces()
         self._batch: list[bytes] = []
         self._writer: SnapshotWriter | None = None
         worker.call_soon(self._gather)
 
     def _gather(self) -> None:
         """Encode a few pieces. Write them if they fill a batch, otherwise continue later."""
-        pieces = list(islice(self._pieces, PIECES_PER_TURN))
-        self._batch += filter(None, pieces)  # some pieces are empty
-        is_last = len(pieces) < PIECES_PER_TURN
-        if is_last or sum(map(len, self._batch)) >= BATCH_SIZE:
+        size = sum(map(len, self._batch))
+        is_last = False
+        for count, piece in enumerate(self._pieces, 1):
+            if piece:
+                self._batch.append(piece)
+                size += len(piece)
+                self._written_bytes += len(piece) // _PACE
+            is_behind = self._written_bytes < self._state_machine.written_bytes
+            if count >= PIECES_PER_TURN and not (is_behind and size < MAX_BATCH_SIZE):
+                break
+        else:
+            is_last = True
+        if is_last or size >= BATCH_SIZE:
             batch, self._batch = self._batch, []
             self._worker.run(lambda: self._write(batch, is_last=is_last), self._on_written)
         else:

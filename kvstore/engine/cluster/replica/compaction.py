@@ -5,12 +5,15 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from kvstore.mvcc.state_machine import StateMachine
+
+log = logging.getLogger(__name__)
 
 _PAUSE_NS: Final = 1_000_000_000
 """Minimum time between two compactions."""
@@ -53,10 +56,11 @@ _NO_SAMPLE: Final = _RevisionSample(0, 0, 0)
 class Compactor:
     """Automatic compaction: the leader raises the compacted revision to limit memory.
 
-    It keeps revisions up to a maximum number, size and age, whichever is reached first. Every node
-    measures the age and size of the revisions that it applies, so a new leader knows them. The age
-    of revisions from before a node's start is unknown, so these are compacted late. If the
-    leader's disk is full, nearly all past revisions are compacted.
+    It keeps revisions up to a maximum number, size and age, whichever is reached first, and no more
+    than the members have room for. Every node measures the age and size of the revisions that it
+    applies, so a new leader knows them. The age of revisions from before a node's start is unknown,
+    so these are compacted late. If the leader's disk is full, nearly all past revisions are
+    compacted.
 
     Every node calls `observe` at each tick, and the leader also calls `next_revision`. Times are in
     nanoseconds of the boot clock.
@@ -65,6 +69,7 @@ class Compactor:
     def __init__(self, retention: Retention) -> None:
         """Keep the revisions within the limits of `retention`."""
         self._retention = retention
+        self._max_bytes = retention.written_bytes
         self._age_ns = None if retention.seconds is None else int(retention.seconds * 1e9)
         self._samples: deque[_RevisionSample] = deque()
         self._last_expired = _NO_SAMPLE
@@ -76,10 +81,16 @@ class Compactor:
         self._compacted_at: int | None = None
         self._compacted_bytes = 0
         """The total bytes written as of the last compaction's target revision."""
+        self._has_warned = False
         self._last_sample_when_short: _RevisionSample | None = None
         """The newest revision at the last check of the disk space, or None if there is enough."""
         self._empty_revision = 0
         """An empty revision, created so that all earlier ones could be compacted."""
+
+    def set_room(self, size: int) -> None:
+        """Keep at most `size` bytes of revisions, unless automatic compaction is off."""
+        if self._retention != _NO_LIMITS:
+            self._max_bytes = min(self._retention.written_bytes or size, size)
 
     def observe(self, now: int, state_machine: StateMachine) -> None:
         """Record the age and the size of the newest revisions."""
@@ -112,7 +123,20 @@ class Compactor:
             return None
         self._compacted_at = now
         self._compacted_bytes = self._last_expired.written_bytes
+        if target == self._last_expired.revision:
+            self._warn_if_early(now)
         return target
+
+    def _warn_if_early(self, now: int) -> None:
+        """Tell the operator, once in a term, that less is kept than `--auto-compaction` says."""
+        is_too_old = self._age_ns is not None and now - self._last_expired.time >= self._age_ns
+        if not (self._has_warned or is_too_old or self._retention.written_bytes):
+            self._has_warned = True
+            log.warning(
+                "keeping less history than --auto-compaction asks for: a member has room for only "
+                "%d bytes of it; add memory or disk space to keep more",
+                self._max_bytes,
+            )
 
     def _target_when_short(self, now: int, state_machine: StateMachine) -> int | None:
         last_sample = self._last_sample_when_short
@@ -147,14 +171,14 @@ class Compactor:
     def _may_compact(self, now: int) -> bool:
         if self._compacted_at is None or now - self._compacted_at >= _PAUSE_NS:
             return True
-        max_bytes = self._retention.written_bytes
+        max_bytes = self._max_bytes
         return max_bytes is not None and (
             self._last_expired.written_bytes - self._compacted_bytes
             >= max(max_bytes // _EARLY_DIVISOR, 1)
         )
 
     def _add_sample(self, now: int, state_machine: StateMachine) -> None:
-        retention, samples = self._retention, self._samples
+        max_bytes, samples = self._max_bytes, self._samples
         written_bytes = state_machine.written_bytes
         if samples and (
             written_bytes < samples[-1].written_bytes
@@ -164,16 +188,15 @@ class Compactor:
             self._last_expired = _NO_SAMPLE
             self._compacted_bytes = 0
         if not samples:
-            is_due = self._age_ns is not None or retention.written_bytes is not None
+            is_due = self._age_ns is not None or max_bytes is not None
         else:
             newest = samples[-1]
             is_old = (
                 self._age_ns is not None and now - newest.time >= self._age_ns // _SAMPLES_PER_LIMIT
             )
             is_large = (
-                retention.written_bytes is not None
-                and written_bytes - newest.written_bytes
-                >= retention.written_bytes // _SAMPLES_PER_LIMIT
+                max_bytes is not None
+                and written_bytes - newest.written_bytes >= max_bytes // _SAMPLES_PER_LIMIT
             )
             is_due = (is_old or is_large) and state_machine.revision > newest.revision
         if is_due:
@@ -181,12 +204,9 @@ class Compactor:
 
     def _drop_old_samples(self, now: int, written_bytes: int) -> None:
         """Drop the samples beyond a limit, and remember the newest of them."""
-        retention, samples = self._retention, self._samples
+        max_bytes, samples = self._max_bytes, self._samples
         while samples and (
             (self._age_ns is not None and now - samples[0].time >= self._age_ns)
-            or (
-                retention.written_bytes is not None
-                and written_bytes - samples[0].written_bytes >= retention.written_bytes
-            )
+            or (max_bytes is not None and written_bytes - samples[0].written_bytes >= max_bytes)
         ):
             self._last_expired = samples.popleft()

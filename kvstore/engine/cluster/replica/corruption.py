@@ -136,6 +136,13 @@ class CorruptionMonitor:
 SLICE_NS: Final = 2_000_000
 """Time spent on hashing at each tick."""
 
+_WRITTEN_BYTES_PER_STEP: Final = 32 << 10
+"""A hash takes at least one step, of about 64 KiB, for this many bytes that changes write.
+
+No old version is removed during a hash. At a fixed rate, enough writers would fill the memory
+before it ends.
+"""
+
 _NO_HASH: Final = bytes(raft.CONTENT_HASH_SIZE)
 
 
@@ -165,6 +172,8 @@ class ContentHasher:
         self._result = _NOT_REQUESTED
         self._state_machine: StateMachine | None = None
         self._slices: Iterator[bytes | None] | None = None
+        self._written_bytes = 0
+        """The state machine's `written_bytes` that the hash keeps pace with so far."""
 
     def request(self, hashed_range: HashedRange) -> HashResult:
         """Return the hash of these revisions if it is ready, otherwise let `tick` compute it."""
@@ -192,14 +201,22 @@ class ContentHasher:
             ):
                 return  # this node has not applied these revisions yet
             self._slices = state_machine.hash(hashed_range.revision)
+            self._written_bytes = state_machine.written_bytes
         deadline = self._clock.now() + SLICE_NS
         for content_hash in self._slices:
             if content_hash is not None:
                 self._result = HashResult(raft.HASH_DONE, content_hash)
                 self.cancel()
                 return
-            if self._clock.now() >= deadline:
+            self._written_bytes += _WRITTEN_BYTES_PER_STEP
+            if self._clock.now() >= deadline and self._written_bytes >= state_machine.written_bytes:
                 return
+
+    def give_up(self) -> None:
+        """End a hash in progress without a result, because its old versions take needed space."""
+        if self._slices is not None:
+            self._result = _TOO_LATE
+            self.cancel()
 
     def cancel(self) -> None:
         """Stop computing, and release the state machine's old versions."""

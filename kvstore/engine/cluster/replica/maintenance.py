@@ -78,12 +78,13 @@ class Maintenance:
         slow_disk: Callable[[], str],
         is_disk_hung: Callable[[], bool],
         is_damaged: Callable[[], bool],
+        max_history: Callable[[], int],
     ) -> None:
         """`no_space` returns why this node is short of space, or an empty string.
 
         `slow_disk` does the same for slow writes to its log, and `is_disk_hung` returns True while
         one of them hangs. `is_damaged` returns True if damaged files were found on its disk since
-        the node started.
+        the node started. `max_history` returns how many bytes of old versions it has room for.
         """
         self._options = options
         self._clock = clock
@@ -93,6 +94,9 @@ class Maintenance:
         self._slow_disk = slow_disk
         self._is_disk_hung = is_disk_hung
         self._is_damaged = is_damaged
+        self._max_history = max_history
+        self._reported_max_history: dict[int, int] = {}
+        """Each member's last `max_history`. It also counts while the member is away."""
         self._hasher = ContentHasher(clock)
         self._corruption_monitor = CorruptionMonitor(options.hash_check_ns)
         self._compactor = Compactor(options.retention)
@@ -122,6 +126,9 @@ class Maintenance:
         self._update_health()
         self._check_progress(now)
         self._hasher.tick(state_machine)
+        if self._no_space():
+            self._hasher.give_up()
+        self._compactor.set_room(min((self._max_history(), *self._reported_max_history.values())))
         self._compactor.observe(now, state_machine)
         if not replica.is_leader or state_machine.applied_term != replica.term:
             self._term = 0
@@ -141,6 +148,7 @@ class Maintenance:
             no_space=self._no_space()[:256],
             slow_disk=self._slow_disk()[:256],
             is_disk_hung=self._is_disk_hung(),
+            max_history=self._max_history(),
             state=state,
             hash=content_hash,
         )
@@ -189,6 +197,7 @@ class Maintenance:
         self._alarms.reset()
         self._pending_kinds.clear()
         self._pending_checks.clear()
+        self._reported_max_history.clear()
 
     def _transfer_leadership(self, now: int) -> None:
         """Transfer leadership to a healthier voter, if there is one.
@@ -245,6 +254,8 @@ class Maintenance:
         hashed_range = self._corruption_monitor.hashed_range
         local_id = self._options.node_id
         self._report_handshake_alarms(members)
+        for node_id in self._reported_max_history.keys() - members:
+            del self._reported_max_history[node_id]
         for node_id in members - self._pending_checks - {local_id}:
             self._pending_checks.add(node_id)
             self._other_members.check(
@@ -282,6 +293,7 @@ class Maintenance:
             health.pop(node_id, None)
             self._corruption_monitor.record_hash(node_id, hashed_range, None)
             return
+        self._reported_max_history[node_id] = report.max_history
         health[node_id] = _health_of(
             report.slow_disk, report.no_space, is_disk_hung=report.is_disk_hung
         )

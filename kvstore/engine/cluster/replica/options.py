@@ -24,6 +24,8 @@ The limit for unsent bytes in `peers.connection` is derived from it, so that the
 never drops them.
 """
 
+MAX_LOG_BYTES: Final = 256 << 20
+
 
 class ReplicaOptions(RaftOptions, frozen=True, kw_only=True):
     """The options of a replica and of its Raft core. Times are in nanoseconds, sizes in bytes."""
@@ -38,7 +40,7 @@ class ReplicaOptions(RaftOptions, frozen=True, kw_only=True):
     """Maximum data of one entry, which must fit into a segment of the log."""
     max_in_log: int = 16384
     """Maximum number of changes that wait in the log to be committed and applied."""
-    max_log_bytes: int = 256 << 20
+    max_log_bytes: int = MAX_LOG_BYTES
     """Log size above which new entries are ignored if many are still waiting to be applied."""
     apply_slice_ns: int = 5_000_000
     """Time slice for applying entries before yielding. At least one entry is always applied."""

@@ -211,7 +211,10 @@ class ProposalQueue:
             )
         error = self._space.check_command(command, size)
         if error is not None:
-            raise self._space_error(error)
+            try:
+                raise self._space_error(error)
+            finally:
+                del error  # or its traceback and this frame, which has the value, form a cycle
         change = ProposedChange(deadline, callback, command, version, data, wait)
         self.pending.append(change)
         self.pending_bytes += size

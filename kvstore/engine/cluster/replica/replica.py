@@ -565,6 +565,7 @@ class Replica:
         self.applier.apply_some(
             self.raft, self.state_machine, self.proposals.apply, self._change_members
         )
+        self.state_machine.store.collect_for_changes()
         self._on_applied()
         if self.applier.pending:
             self._apply_queued = True

@@ -141,7 +141,7 @@ DEFERRED: Final = DeferredMarker.DEFERRED
 Task = asyncio.Task
 
 SMALL_CALL: Final = 65536
-"""Bytes of a call that a connection may send even if others have used up `max_buffered`."""
+"""Bytes of a call that a connection may send even if others have used up the limits."""
 
 _CHECK_INTERVAL: Final = 0.002
 """Seconds between checks for unfinished `DeferredReply`s during shutdown."""
@@ -152,7 +152,7 @@ class HandlerRunner(TurnScheduler):
 
     The runner `is_full` while `max_total` calls are waiting. Even then, an idle connection can
     start one, so slow calls do not lock out other clients. While the runner `is_blocked`, that call
-    must be small, because the arguments of the waiting calls take `limits.max_buffered` bytes or
+    must be small, because the arguments of the waiting calls take `limits.max_call_bytes` or
     more. Between `pause` and `resume`, the runner is blocked, too, and no call can start at all.
     It `is_exhausted` if the limits are exceeded by one such call for each possible connection. That
     happens if callers hang up while their calls wait. Only trusted connections are served then.
@@ -187,6 +187,7 @@ class HandlerRunner(TurnScheduler):
         self._max_calls = max_total  # 0 while no call may start
         self._calls: dict[Call, DeferredReply | None] = {}  # until they are released
         self._total_size = 0
+        self._max_size = limits.max_call_bytes
         self._tasks: set[asyncio.Future[Any]] = set()
 
     def run(
@@ -226,7 +227,7 @@ class HandlerRunner(TurnScheduler):
             self._tasks.add(future)
             future.add_done_callback(partial(self._on_handler_done, call, send_reply))
         self._total_size = size = self._total_size + call.size
-        if len(self._calls) >= self._max_calls or size >= self.limits.max_buffered:
+        if len(self._calls) >= self._max_calls or size >= self._max_size:
             self._update_state()
         return DEFERRED
 
@@ -284,9 +285,9 @@ class HandlerRunner(TurnScheduler):
         count = len(self._calls) - self._count_long_polls()
         self.is_exhausted = (
             count >= self.max_total + limits.max_connections
-            or size >= limits.max_buffered + limits.max_connections * SMALL_CALL
+            or size >= self._max_size + limits.max_connections * SMALL_CALL
         )
-        self.is_blocked = self.is_paused or self.is_exhausted or size >= limits.max_buffered
+        self.is_blocked = self.is_paused or self.is_exhausted or size >= self._max_size
         self.is_full = self.is_blocked or count >= self._max_calls
 
     async def wait(self) -> None:

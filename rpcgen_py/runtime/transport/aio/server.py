@@ -94,11 +94,11 @@ class AsyncServer:
     longest, if it has been idle for at least `evict_after` seconds. Otherwise it closes the new
     one. It stops reading from a connection while `max_queued` of its calls are in progress. While
     `max_queued_total` calls are in progress overall, each connection is limited to one at a time.
-    While their arguments take `max_buffered` bytes, that call must be small. If incomplete calls or
-    unread replies take as much, the server closes the connection that has most of them. It calls
-    `on_limit` with the name of each limit that delays or closes a connection. Calls that wait
-    for an event need not count towards `max_queued_total`: let `count_long_polls` return their
-    number.
+    While their arguments take `max_queued_bytes`, which defaults to `max_buffered`, that call must
+    be small. If incomplete calls or unread replies take `max_buffered` bytes, the server closes the
+    connection that has most of them. It calls `on_limit` with the name of each limit that delays or
+    closes a connection. Calls that wait for an event need not count towards `max_queued_total`: let
+    `count_long_polls` return their number.
 
     With `evict_active`, a new connection always gets in. If none is idle, the server closes the one
     that has gone longest without a call or a reply, even if a call is in progress. A handler can
@@ -128,6 +128,7 @@ class AsyncServer:
         max_connections: int = 4096,
         max_queued: int = 1024,
         max_queued_total: int = 8192,
+        max_queued_bytes: int | None = None,
         count_long_polls: Callable[[], int] = lambda: 0,
         evict_active: bool = False,
         on_limit: Callable[[LimitName], object] = lambda _: None,
@@ -140,7 +141,10 @@ class AsyncServer:
             max_queued_total=max_queued_total,
         )
         self._core, self._limits, self._contexts = resolve_server_options(
-            max_connections=max_connections, max_queued=max_queued, **options
+            max_connections=max_connections,
+            max_queued=max_queued,
+            max_queued_bytes=max_queued_bytes,
+            **options,
         )
         self._max_queued_total = max_queued_total
         self._count_long_polls = count_long_polls

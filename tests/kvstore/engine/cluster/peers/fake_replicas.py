@@ -86,7 +86,12 @@ class FakeReplica:
     def health_check(self, hashed_range: HashedRange) -> raft.health_report:
         content_hash = hashed_range.revision.to_bytes(32, "big")
         return raft.health_report(
-            no_space="", slow_disk="", is_disk_hung=False, state=raft.HASH_DONE, hash=content_hash
+            no_space="",
+            slow_disk="",
+            is_disk_hung=False,
+            max_history=1 << 30,
+            state=raft.HASH_DONE,
+            hash=content_hash,
         )
 
     async def propose_conf_change(self, change: raft.conf_change_v2, deadline: float) -> None:

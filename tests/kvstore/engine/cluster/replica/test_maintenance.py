@@ -44,6 +44,7 @@ class MaintainedGroup(Group):
         self.slow: dict[int, str] = {}
         self.hung: dict[int, str] = {}
         self.damaged: set[int] = set()
+        self.max_history: dict[int, int] = {}
         self.duplicates: dict[int, str] = {}
         self.mismatches: dict[int, str] = {}
         self.conflicts: dict[int, str] = {}
@@ -66,6 +67,7 @@ class MaintainedGroup(Group):
             lambda: self.hung.get(node) or self.slow.get(node, ""),
             lambda: node in self.hung,
             lambda: node in self.damaged,
+            lambda: self.max_history.get(node, 1 << 30),
         )
 
     def _tick(self) -> None:
