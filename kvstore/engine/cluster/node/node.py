@@ -146,7 +146,7 @@ class Node(Reader):
                 node_id=config.node_id,
                 directory_id=directory_id,
                 tick_ns=int(config.tick * 1e9),
-                max_batch_bytes=min(max_entry_bytes, config.max_batch_bytes),
+                max_batch_bytes=Share.BATCH.size(min(max_entry_bytes, config.max_batch_bytes)),
                 max_entry_bytes=min(max_entry_bytes, raft.ENTRY_DATA_MAX),
                 max_log_bytes=Share.UNAPPLIED_LOG.size(MAX_LOG_BYTES),
                 apply_slice_ns=int(config.apply_slice * 1e9),

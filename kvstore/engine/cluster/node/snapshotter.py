@@ -417,7 +417,7 @@ PIECES_PER_TURN: Final = 2
 BATCH_SIZE: Final = 1 << 20
 """Number of bytes that are passed to the worker at once, unless the snapshot has to catch up."""
 
-MAX_BATCH_SIZE: Final = 8 << 20
+MAX_BATCH_SIZE: Final = 4 << 20
 
 _PACE: Final = 2
 """Bytes of the snapshot to encode for each byte that changes write meanwhile.

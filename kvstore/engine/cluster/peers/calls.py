@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PROCEDURES
+from kvstore.memory import Share
 from rpcgen_py.errors import NotSentError, RpcError, XdrError
 
 if TYPE_CHECKING:
@@ -38,6 +39,12 @@ This is short, as another node may have become the leader.
 """
 _REPLY_MARGIN: Final = 0.05
 """Seconds of a forwarded call's time that are reserved for sending the reply back."""
+_MAX_UNSENT_BYTES: Final = 128 << 20
+"""Unsent bytes from which no large call is forwarded.
+
+A call that was given up stays in the send buffer, but no longer counts as a call in progress.
+"""
+_MIN_LARGE_CALL: Final = 16 << 10
 
 
 class MemberCalls:
@@ -50,6 +57,7 @@ class MemberCalls:
     def __init__(self, node_id: int, channel: Callable[[int], MemberChannel | None]) -> None:
         self._node_id = node_id
         self._channel = channel
+        self._max_unsent = Share.CALLS.size(_MAX_UNSENT_BYTES)
         self._tasks: set[asyncio.Task[None]] = set()
 
     def send(
@@ -120,12 +128,14 @@ class MemberCalls:
 
         `callback` later gets what `query` would return or raise, but there is no timeout. Return a
         function that abandons the call, and returns whether it may have been sent. Raises
-        `NotSentError` if there is no connection.
+        `NotSentError` if there is no connection, or if the leader has not read the earlier calls.
         """
         channel = self._require_channel(to)
         connection = channel.connection
         if connection is None:
             raise NotSentError(f"node {to} cannot be reached: {channel.problem}")
+        if len(arguments) >= _MIN_LARGE_CALL and connection.unsent > self._max_unsent:
+            raise NotSentError(f"node {to} receives calls slowly")
         call = _forwarded_call(program_number, procedure_number, arguments, seconds)
         pending = connection.start_call(_FORWARD, call, partial(_pass_results, to, callback))
         return partial(connection.abandon, pending)
