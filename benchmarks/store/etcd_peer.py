@@ -14,7 +14,8 @@ from typing import Self
 
 from kvstore.local_cluster.cluster import free_ports
 
-ELECTION_TIMEOUT = 20.0
+ELECTION_TIMEOUT = 100.0
+"""Seconds, enough for nodes that start with a million keys."""
 JOIN_TIMEOUT = 100.0
 ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "PATH": os.environ["PATH"]}
 
@@ -71,6 +72,13 @@ class Etcd:
             stderr=subprocess.DEVNULL,
         )
         self._stack.callback(_stop, node)
+
+    def restart(self) -> None:
+        """Stop all nodes, start them again, and wait for a leader."""
+        self._stack.close()
+        for name in self._client_ports:
+            self._start(name, "existing")
+        self.port = self.find_leader_port()
 
     def join(self) -> None:
         """Add a fourth node, start it, and return when it has a vote."""

@@ -65,6 +65,11 @@ class Cluster:
         self.leader = self._find_leader()
         self.port = self.leader.port
 
+    def restart(self) -> None:
+        """Stop all nodes, start them again, and wait for a leader."""
+        self.stop()
+        self.start()
+
     def find_leader_port(self) -> int:
         """Return the port of the node that leads now."""
         return self._find_leader().port

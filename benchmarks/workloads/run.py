@@ -88,7 +88,7 @@ def run(*, quick: bool) -> Section:
     rows: list[Row] = []
     figures: Figures = {}
     with tempfile.TemporaryDirectory() as scratch:
-        go_client = _build_go_client(Path(scratch))
+        go_client = build_go_client(Path(scratch))
         run_servers = partial(_run_servers, go_client)
         for language, client in (("python", _python_client), ("go", go_client)):
             for workload, result in measure_all(client, run_servers, quick=quick).items():
@@ -98,8 +98,7 @@ def run(*, quick: bool) -> Section:
                 )
                 figures[f"{language}.{workload.row}"] = ratio
                 figures[f"{language}-rate.{workload.row}"] = rate
-    go_version = re.findall(r'\bVersion += "(.*)"', (GO_ETCD / "version/version.go").read_text())[0]
-    peers = find_versions("etcd", "aetcd", "grpcio") | {"clientv3": go_version}
+    peers = find_versions("etcd", "aetcd", "grpcio") | {"clientv3": find_go_client_version()}
     return Section("Everyday workloads beside etcd", rows, figures, peers, NOTE)
 
 
@@ -177,7 +176,8 @@ def _python_client(name: str, server: Cluster | Etcd) -> list[str]:
     return [sys.executable, "-m", "benchmarks.workloads.python_load", address]
 
 
-def _build_go_client(directory: Path) -> Client:
+def build_go_client(directory: Path) -> Client:
+    """Build go/main.go in `directory`. Exits if etcd's client library is missing."""
     if not (GO_ETCD / "clientv3").exists():
         sys.exit(f"{GO_ETCD}: no client for Go there; on Debian, install golang-etcd-server-dev")
     program = str(directory / "load")
@@ -187,3 +187,11 @@ def _build_go_client(directory: Path) -> Client:
         check=True,
     )
     return lambda _name, server: [program, server.find_endpoints()]
+
+
+def find_go_client_version() -> str:
+    """Return the version of etcd's client library for Go."""
+    versions: list[str] = re.findall(
+        r'\bVersion += "(.*)"', (GO_ETCD / "version/version.go").read_text()
+    )
+    return versions[0]

@@ -1,10 +1,11 @@
 // One workload with etcd's own client, for any servers that have etcd's API.
 //
-//	load ENDPOINTS fill
+//	load ENDPOINTS fill [KEYS]
 //	load ENDPOINTS WORKLOAD CALLERS SECONDS
+//	load ENDPOINTS latency KEYS GET_RATE PUT_RATE SECONDS
 //
-// The first form puts the keys. The second one prints the calls per second.
-// ../python_load.py has the same workloads.
+// The first form puts the keys. The second one prints the calls per second. ../python_load.py has
+// the same workloads. The third one prints the milliseconds that each get has taken.
 package main
 
 import (
@@ -22,7 +23,6 @@ import (
 )
 
 const (
-	keys         = 20000
 	prefix, end  = "/app/", "/app0"
 	page         = 500
 	watchers     = 1000
@@ -32,6 +32,7 @@ const (
 )
 
 var (
+	keys  = 20000
 	value = strings.Repeat("v", 256)
 	ctx   = context.Background()
 )
@@ -162,13 +163,49 @@ func measureRate(pool []*clientv3.Client, repeated call, callers int, seconds fl
 	return float64(count) / time.Since(start).Seconds()
 }
 
+// measureLatencies makes calls at a fixed rate, whether or not the earlier ones have ended. Each time
+// counts from the start of its call, so a pause of the server delays all calls that fall into it.
+func measureLatencies(client *clientv3.Client, repeated call, rate, seconds int) []time.Duration {
+	latencies := make([]time.Duration, rate*seconds)
+	var group sync.WaitGroup
+	start := time.Now()
+	for i := range latencies {
+		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / time.Duration(rate))))
+		group.Add(1)
+		go func(i int, called time.Time) {
+			defer group.Done()
+			repeated(client)
+			latencies[i] = time.Since(called)
+		}(i, time.Now())
+	}
+	group.Wait()
+	return latencies
+}
+
+func parseInt(text string) int {
+	number, err := strconv.Atoi(text)
+	check(err)
+	return number
+}
+
 func main() {
 	endpoints, workload := strings.Split(os.Args[1], ","), os.Args[2]
 	var pool []*clientv3.Client
 	var repeated call
 	switch workload {
 	case "fill":
+		if len(os.Args) > 3 {
+			keys = parseInt(os.Args[3])
+		}
 		fill(connect(endpoints, 1)[0])
+		return
+	case "latency":
+		keys, pool = parseInt(os.Args[3]), connect(endpoints, 2)
+		getRate, putRate, seconds := parseInt(os.Args[4]), parseInt(os.Args[5]), parseInt(os.Args[6])
+		go measureLatencies(pool[0], put, putRate, seconds)
+		for _, latency := range measureLatencies(pool[1], get, getRate, seconds) {
+			fmt.Println(latency.Seconds() * 1000)
+		}
 		return
 	case "fanout":
 		pool = connect(endpoints, watchClients)
@@ -184,8 +221,7 @@ func main() {
 	default:
 		pool, repeated = connect(endpoints, clients), workloads[workload]
 	}
-	callers, err := strconv.Atoi(os.Args[3])
-	check(err)
+	callers := parseInt(os.Args[3])
 	seconds, err := strconv.ParseFloat(os.Args[4], 64)
 	check(err)
 	fmt.Println(measureRate(pool, repeated, callers, seconds))
