@@ -40,6 +40,12 @@ def test_lower_memory_limit_applies(
     assert memory.available_memory() == memory.Memory(free, limit)
 
 
+def test_shares_follow_the_limit(group: Path) -> None:
+    (group / "memory.max").write_text(f"{160 * MB}\n")
+    assert memory.Share.HISTORY.size(256 * MB) == 10 * MB
+    assert memory.Share.HISTORY.size(MB) == MB
+
+
 def test_host_memory_applies_without_limit(group: Path) -> None:
     (group / "memory.max").write_text("max\n")
     assert memory.available_memory().limit > 100 * MB

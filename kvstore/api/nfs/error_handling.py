@@ -74,7 +74,7 @@ async def _retry_call(
         except NfsError as nfs_error:
             return make_failure(nfs_error.status)
         except RequestError as latest_error:
-            error = latest_error
+            error = latest_error.with_traceback(None)  # it would form a cycle with this frame
     return make_failure(_STATUS_FOR_CODE.get(error.code, Status.NFS3ERR_JUKEBOX))
 
 

@@ -189,17 +189,17 @@ class Volume:
 
     async def lookup_by_handle(self, caller: Caller, handle: bytes, name: str) -> CachedFile:
         """Return the file or directory with this name in the directory of a handle."""
-        path, error = self.handles.likely_path(handle), None
+        path, failure = self.handles.likely_path(handle), None
         if path is not None and names.is_directory(path):
             # Most directories have not moved. So look up the name first, and then check the handle.
             try:
                 file = await self.lookup(caller, _assumed_directory(path), name)
-            except NfsError as lookup_error:
-                error = lookup_error
+            except NfsError as error:
+                failure = error.status  # the error itself would form a cycle with this frame
             directory = await self.directories.find(path, is_confirmed=True)
             if directory is not None and is_handle_of(handle, directory):
-                if error is not None:
-                    raise error
+                if failure is not None:
+                    raise NfsError(failure)
                 return file
         return await self.lookup(caller, await self.find(caller, handle), name)
 

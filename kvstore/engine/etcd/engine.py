@@ -296,7 +296,7 @@ class EtcdEngine:
         try:
             result = await work
         except RequestError as error:
-            result = error
+            result = error.with_traceback(None)  # it would form a cycle with this frame
         except asyncio.CancelledError:
             callback(stopping_error(executed=kv.KV_EXECUTED_UNKNOWN))
             raise

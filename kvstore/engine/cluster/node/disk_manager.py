@@ -74,6 +74,9 @@ class DiskManager:
             ready_bytes=lambda: wal.ready_bytes,
             available_memory=available_memory,
             free_files=lambda: vfs.free_files(config.data_dir),
+            keeps_all_history=not (
+                config.kept_revisions or config.kept_bytes or config.kept_seconds
+            ),
         )
         self._trimmer = MallocTrimmer()
         self._promoter = KeyPromoter()

@@ -85,8 +85,11 @@ class ResourceMonitor:
         ready_bytes: Callable[[], int] = lambda: 0,
         available_memory: Callable[[], Memory] = available_memory,
         free_files: Callable[[], int] = lambda: sys.maxsize,
+        *,
+        keeps_all_history: bool = False,
     ) -> None:
         """`free_bytes` and `free_files` query the `Vfs`; `ready_bytes` queries the `Wal`."""
+        self._remedy = _COMPACT if keeps_all_history else "delete keys"
         self.free = sys.maxsize  # until the first check
         self._memory = Memory(free=sys.maxsize, limit=sys.maxsize)
         self.level = ResourceLevel.ENOUGH
@@ -253,7 +256,7 @@ class ResourceMonitor:
         elif self._lacks_files:
             return no_space_error(_NO_INODES)
         return no_space_error(
-            f"{free} bytes are free, and {reserve} are kept for deletes", resource
+            f"{free} bytes are free, and {reserve} are kept for deletes", resource, self._remedy
         )
 
     def accepts(self, message: raft.message) -> bool:
@@ -280,6 +283,7 @@ class ResourceMonitor:
         return f"{self.free} bytes are free on the disk of node {self._node_id}"
 
 
+_COMPACT: Final = "--auto-compaction is off, so run 'kvctl compact' with the newest revision,"
 _NO_INODES: Final = "its file system has no free inodes, so other files have to be deleted"
 
 

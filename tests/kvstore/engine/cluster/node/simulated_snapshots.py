@@ -51,6 +51,10 @@ class RecordingStateMachine:
     def snapshot_bytes(self) -> int:
         return self.size
 
+    @property
+    def written_bytes(self) -> int:
+        return self.size
+
     def pin(self) -> RecordedState:
         self.pinned += 1
         return RecordedState(self)
@@ -126,7 +130,7 @@ class SimulatedNode(Process):
         self.compacted_points: list[SnapshotPoint] = []
         self.is_short = False
         """True while disk space is low."""
-        self.free_bytes = 1 << 30
+        self.free_bytes = self.spare_disk = self.spare_memory = 1 << 30
         open_or_create(disk).close()
         reader = read_log(disk, DIRECTORY, OWNER)
         self.wal = Wal(reader, segment_size=4096)

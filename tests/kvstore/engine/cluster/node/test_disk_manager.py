@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -22,7 +24,9 @@ from kvstore._generated import kv, raft
 from kvstore.engine.cluster.node.disk_manager import DiskWorker
 from kvstore.engine.cluster.node.node import Node
 from kvstore.engine.cluster.node.resource_monitor import ResourceLevel, ResourceMonitor
+from kvstore.engine.cluster.node.snapshotter import SnapshotWriteTask
 from kvstore.engine.errors import NodeError
+from kvstore.mvcc.state_machine import StateMachine
 from kvstore.storage.errors import DiskFullError
 from kvstore.storage.snapshots import SnapshotStore
 from kvstore.storage.vfs import OsVfs
@@ -31,6 +35,7 @@ from tests.kvstore.changes import as_command, compact, grant, keepalive, prefix,
 from tests.kvstore.cluster import SMALL_DISK_SIZE, small_disk
 from tests.kvstore.engine.cluster.node.test_node import serving, soon, wait_until
 from tests.kvstore.engine.cluster.replica.group import delete, put
+from tests.kvstore.mvcc.state_machines import apply
 from tests.kvstore.raft.cores import NO_MEMBERS
 from tests.kvstore.records import message
 from tests.kvstore.storage.faulty_disk import GatedVfs
@@ -76,7 +81,7 @@ async def test_changes_are_rejected_while_disk_is_full(
     vfs = GatedVfs()
     free = [1 << 30]
     monkeypatch.setattr(vfs, "free_bytes", lambda directory: free[0])
-    async with serving(tmp_path, vfs) as node:
+    async with serving(tmp_path, vfs, space_wait=0) as node:
         await node.propose(put(b"k"), soon())
         free[0] = (1 << 16) - 1  # less than a segment of the log
 
@@ -87,6 +92,31 @@ async def test_changes_are_rejected_while_disk_is_full(
         free[0] = 1 << 30
         while await get_rejection(node) is not None:
             pass
+
+
+@pytest.mark.timed
+async def test_change_waits_while_space_is_freed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    vfs = GatedVfs()
+    free = [1 << 16]
+    monkeypatch.setattr(vfs, "free_bytes", lambda directory: free[0])
+    async with serving(tmp_path, vfs, space_wait=60) as node:
+        # A caller with little time learns the reason before its deadline.
+        with pytest.raises(NodeError, match="disk is full, nothing was changed"):
+            await node.propose(put(b"hurried"), soon(0.1))
+        waiting = asyncio.create_task(node.propose(put(b"k"), soon()))
+        await node.propose(delete(b"other"), soon())
+        assert not waiting.done()
+        free[0] = 1 << 30
+        await waiting
+        free[0] = 1 << 16
+        await wait_until(lambda: node.storage.disk_manager.is_short)
+        waiting = asyncio.create_task(node.propose(put(b"k"), soon()))
+        await asyncio.sleep(0)
+    with pytest.raises(NodeError) as raised:
+        await waiting
+    assert (raised.value.code, raised.value.executed) == (kv.KV_UNAVAILABLE, kv.KV_EXECUTED_NO)
 
 
 @pytest.mark.timed
@@ -107,7 +137,7 @@ async def test_burst_leaves_reserve_for_deletes(
         return room - used
 
     monkeypatch.setattr(vfs, "free_bytes", free_bytes)
-    async with serving(tmp_path, vfs) as node:
+    async with serving(tmp_path, vfs, space_wait=0) as node:
         burst = [
             asyncio.ensure_future(node.propose(put(b"%d" % n, bytes(10_000)), soon()))
             for n in range(400)
@@ -134,6 +164,24 @@ async def test_large_values_do_not_exceed_kept_bytes(tmp_path: Path) -> None:
         await wait_until(lambda: node.state_machine.data_bytes <= kept_bytes * 5 // 4 + 5 * 50_000)
         # Allow for a snapshot, the entries kept for followers, and those written meanwhile.
         await wait_until(lambda: node.status().log_bytes < 10 << 20)
+
+
+def test_snapshot_keeps_pace_with_changes(tmp_path: Path) -> None:
+    """A snapshot keeps old versions, so the changes meanwhile must be smaller than the data."""
+    state_machine = StateMachine()
+    for number in range(100):
+        apply(state_machine, changes.put(b"%d" % number, bytes(100_000)))
+    size, steps, files = state_machine.data_bytes, deque(), []
+    worker = SimpleNamespace(
+        call_soon=steps.append, run=lambda job, done: steps.append(partial(done, job(), None))
+    )
+    store = SnapshotStore(OsVfs(), tmp_path / "snapshots", OWNER)
+    SnapshotWriteTask(state_machine, store, worker, lambda file, _: files.append(file))
+    while steps:
+        apply(state_machine, changes.put(b"k", bytes(1_000_000)))
+        steps.popleft()()
+    assert files[0].size > size
+    assert state_machine.data_bytes < 2 * size
 
 
 async def test_jobs_run_in_order_with_callbacks_in_loop() -> None:

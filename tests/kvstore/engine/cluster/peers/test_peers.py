@@ -162,6 +162,21 @@ async def test_failed_forwarding_reports_whether_call_was_sent(members: MemberPa
         await forward(first)
 
 
+async def test_abandoned_calls_do_not_pile_up(members: MemberPair) -> None:
+    """Never let the event loop run, so that the leader reads nothing."""
+    first, _ = members
+    await query(first)
+    calls = first.connections.calls
+
+    def forward_and_abandon(arguments: bytes) -> None:
+        calls.forward(2, FORWARDED_PROGRAM, 6, arguments, 60, lambda _: None)()
+
+    with pytest.raises(NotSentError, match="receives calls slowly"):  # noqa: PT012
+        for _ in range(50):
+            forward_and_abandon(bytes(4_000_000))
+    forward_and_abandon(b"small")
+
+
 def make_chunk(offset: int, data: bytes, total: int) -> SnapshotChunk:
     return SnapshotChunk(message(2), snapshot_id=7, offset=offset, total=total, data=data)
 

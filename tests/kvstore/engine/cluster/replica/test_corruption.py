@@ -166,3 +166,27 @@ def test_hash_waits_for_revision_or_is_too_late() -> None:
     hasher.request(hashed_range)
     hasher.tick(state_machine)
     assert hasher.request(hashed_range).state == raft.HASH_TOO_LATE
+
+
+def test_hash_keeps_pace_with_changes() -> None:
+    """The hash keeps old versions, so the changes meanwhile must be no larger than the data."""
+    state_machine, hasher = StateMachine(), ContentHasher(Clock())
+    for number in range(100):
+        apply(state_machine, put(b"%d" % number, bytes(100_000)).change)
+    size, hashed_range = state_machine.data_bytes, HashedRange(state_machine.revision, 0)
+    while hasher.request(hashed_range).state == raft.HASH_UNDER_WAY:
+        apply(state_machine, put(b"k", bytes(1_000_000)).change)
+        hasher.tick(state_machine)
+    assert state_machine.data_bytes < 2 * size
+
+
+def test_hash_that_is_given_up_releases_old_versions() -> None:
+    state_machine, hasher = state_machine_of_puts(), ContentHasher(Clock())
+    size, hashed_range = state_machine.data_bytes, HashedRange(state_machine.revision, 0)
+    hasher.request(hashed_range)
+    hasher.tick(state_machine)
+    compact(state_machine, state_machine.revision)
+    hasher.give_up()
+    state_machine.collect(100_000)
+    assert state_machine.data_bytes < size
+    assert hasher.request(hashed_range).state == raft.HASH_TOO_LATE

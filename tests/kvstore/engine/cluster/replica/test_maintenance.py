@@ -432,6 +432,35 @@ def test_automatic_compaction_needs_few_log_entries() -> None:
         assert state_machine(member).data_bytes < 200 * 8, "compacted versions remain"
 
 
+@pytest.mark.parametrize(
+    ("retention", "is_limited"),
+    [(Retention(), True), (Retention(None, None, 3600.0), True), (Retention(None, None), False)],
+    ids=["default", "an hour", "off"],
+)
+def test_history_fits_into_the_smallest_member(retention: Retention, is_limited: bool) -> None:
+    group, leader = MaintainedGroup.settled(retention)
+    group.max_history[group.followers()[0].id] = 20_000
+    group.run(2 * SECOND)
+    for _ in range(100):
+        group.change(leader, put(b"k", bytes(1000)))
+        group.run(TICK)
+    group.run(2 * SECOND)
+    size = state_machine(leader).data_bytes
+    assert 15_000 < size < 25_000 if is_limited else size > 100_000
+
+
+def test_removal_keeps_pace_without_ticks() -> None:
+    """Write so much between two ticks that their time for the collector could not be enough."""
+    group, leader = MaintainedGroup.settled(Retention(None, None))
+    change = changes.as_command(changes.put_all((b"%03d" % n for n in range(100)), b"v"))
+    for member in group.nodes.values():
+        state_machine(member).collect = lambda _: False  # as the tick calls it
+    for _ in range(30):
+        group.change(leader, change)
+        group.change(leader, changes.as_command(changes.compact(state_machine(leader).revision)))
+    assert state_machine(leader).data_bytes <= 5 * 100 * len(b"000v")
+
+
 def test_byte_limit_holds_after_leader_changes() -> None:
     """Check that a new leader knows the size of revisions written before its term."""
     size, max_bytes = 100, 10_000
