@@ -33,7 +33,7 @@ NOBODY = 65534
 """The id of a user and a group that own nothing."""
 
 _USERS_SETTINGS = (
-    *("KVCTL_", "CALC_", "ETCD_", "ETCDCTL_"),  # they could send a test to the user's own cluster
+    *("KVCTL_", "KVD_", "CALC_", "ETCD_", "ETCDCTL_"),  # they could lead to the user's own cluster
     *("XDG_", "HIST", "ZDOTDIR", "BASH_ENV", "KRB5"),  # they name the user's files
     "GIT_DIR",  # a hook of git sets these three, and tests would commit to the user's repository
     "GIT_INDEX_FILE",

@@ -33,7 +33,7 @@ from shlex import quote
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from kvstore.config import CLAIMED_MARKER, JOINING_MARKER, REMOVED_MARKER, state_directory
+from kvstore.config import CLAIMED_MARKER, JOINING_MARKER, KVD_PREFIX, REMOVED_MARKER, state_directory
 from kvstore.local_cluster.cluster_file import (
     CLUSTER_FILE,
     NO_RPCBIND_MARKER,
@@ -356,8 +356,10 @@ class LocalNode(NamedTuple):
         """Start the node's process in its own session. Raises `OSError` if that is impossible.
 
         The process takes over `sockets`. It inherits a lock on `pid_file`, which the kernel
-        releases when the process ends, even by SIGKILL.
+        releases when the process ends, even by SIGKILL. It inherits no variables of `kvd`, which
+        are meant for another node.
         """
+        environment = {k: v for k, v in os.environ.items() if not k.startswith(KVD_PREFIX)}
         with self.log.open("ab") as output, self.pid_file.open("w", encoding="ascii") as pid_file:
             fcntl.flock(pid_file, fcntl.LOCK_EX)
             child = subprocess.Popen(  # noqa: S603 (a command of this project, no shell)
@@ -365,6 +367,7 @@ class LocalNode(NamedTuple):
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
+                env=environment,
                 start_new_session=True,
                 pass_fds=[pid_file.fileno(), *(listener.fileno() for listener in sockets)],
             )

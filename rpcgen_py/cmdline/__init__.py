@@ -19,6 +19,7 @@ if TYPE_CHECKING:
         OneLineErrorParser as OneLineErrorParser,
         add_option as add_option,
         add_output_format as add_output_format,
+        did_you_mean as did_you_mean,
     )
     from rpcgen_py.cmdline.argument_types import (
         count as count,
