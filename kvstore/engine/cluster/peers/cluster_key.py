@@ -10,6 +10,7 @@ from __future__ import annotations
 import hmac
 import os
 import secrets
+import stat
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -78,7 +79,8 @@ def read_key(path: Path) -> bytes:
 
     Raises `OSError`, and `ClusterKeyError` if the file contains no key, is accessible to other
     users, or belongs to neither this user nor root. Root may use the key of any user. Others may
-    read a key that is root's and read-only. On Windows, owner and permissions are not checked.
+    read a key that is root's and read-only, and a pod's `fsGroup` may use the key in its volume.
+    On Windows, owner and permissions are not checked.
     """
     if path.exists() and not path.is_file():
         raise ClusterKeyError(f"{path} is not a file")
@@ -102,7 +104,7 @@ if sys.platform != "win32":
 
     def _check_owner(path: Path, status: os.stat_result) -> None:
         """Raise `ClusterKeyError` if others can read the file, or if it belongs to another user."""
-        if status.st_mode & 0o077 and not is_mounted_secret(path):
+        if status.st_mode & 0o077 and not (is_mounted_secret(path) or _has_fs_group(path, status)):
             raise ClusterKeyError(
                 f"{path} is open to other users (mode {status.st_mode & 0o777:04o}): "
                 f"chmod 600 {path}, or create a new key if somebody may have read it"
@@ -112,3 +114,17 @@ if sys.platform != "win32":
             raise ClusterKeyError(
                 f"{path} belongs to user {status.st_uid}: use a key file of your own"
             )
+
+    def _has_fs_group(path: Path, status: os.stat_result) -> bool:
+        """Return whether a private file looks as Kubernetes leaves it in a pod with `fsGroup`.
+
+        At each mount, Kubernetes gives the volume to that group of the process, lets the group read
+        and write all files, and sets the setgid bit of all directories.
+        """
+        directory = path.parent.stat()
+        return (
+            stat.S_IMODE(status.st_mode) == 0o660
+            and bool(directory.st_mode & stat.S_ISGID)
+            and status.st_gid == directory.st_gid
+            and status.st_gid in {os.getegid(), *os.getgroups()}
+        )
