@@ -21,12 +21,6 @@ x-kvd: &kvd
   restart: unless-stopped
   stop_grace_period: 15s
   shm_size: 256m
-  healthcheck:
-    test: ["CMD-SHELL", "kvctl --timeout=2 health"]
-    interval: 3s
-    timeout: 5s
-    retries: 5
-    start_period: 30s
 
 services:
   etcd1:
@@ -61,7 +55,7 @@ services:
     hostname: kvd1
     environment: {KVCTL_SERVER: "localhost:9001", XDG_STATE_HOME: /key}
     command: ["--engine=etcd://etcd1:2379,etcd2:2379,etcd3:2379",
-              "--port=9001", "--listen=0.0.0.0", "--advertise=kvd1:9001"]
+              "--port=9001", "--advertise=kvd1:9001"]
     ports: ["127.0.0.1:9001:9001"]
     volumes: ["key:/key"]
 
@@ -70,7 +64,7 @@ services:
     hostname: kvd2
     environment: {KVCTL_SERVER: "localhost:9002", XDG_STATE_HOME: /key}
     command: ["--engine=etcd://etcd1:2379,etcd2:2379,etcd3:2379",
-              "--port=9002", "--listen=0.0.0.0", "--advertise=kvd2:9002"]
+              "--port=9002", "--advertise=kvd2:9002"]
     ports: ["127.0.0.1:9002:9002"]
     volumes: ["key:/key"]
 

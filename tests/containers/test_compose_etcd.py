@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kvstore.server.options import parse
+from tests.containers.containers import service_options
 from tests.kvstore.cluster import ENVIRONMENT, kvctl, started, within
 from tests.kvstore.engine.etcd.cluster import program
 from tests.network_namespaces import command
@@ -31,7 +31,7 @@ def test_containers_advertise_their_names() -> None:
         assert {volume.split(":")[0] for volume in service["volumes"]} <= set(FILE["volumes"])
         if name in members:
             continue
-        node = parse(service["command"])
+        node = service_options(service)
         assert node.etcd is not None
         assert node.etcd.endpoints == tuple(f"{member}:2379" for member in members)
         assert node.advertise == f"{name}:{node.listen[0].port}"
@@ -60,7 +60,6 @@ def servers(tmp_path: Path) -> Iterator[list[str]]:
                 words = [program("etcd"), *words[1:], f"--data-dir={tmp_path / name}"]
             else:
                 port = ports[name, service["ports"][0].split(":")[-1]]
-                words = [word.replace("=0.0.0.0", "=localhost") for word in words]
                 words = [command("kvd"), *words, f"--port={port}", "--no-rpcbind"]
             log = stack.enter_context((tmp_path / f"{name}.log").open("wb"))
             stack.enter_context(
