@@ -67,7 +67,7 @@ def http_address(process: str) -> tuple[str, int]:
         host = next(tcp, "localhost")
         if "]:" in host or host.count(":") == 1:
             host = host.rpartition(":")[0]
-    return host.strip("[]"), int(port)  # on Linux, 0.0.0.0 and :: lead to loopback
+    return host.strip("[]") or "localhost", int(port)  # on Linux, 0.0.0.0 and :: lead to loopback
 
 
 def main() -> int:

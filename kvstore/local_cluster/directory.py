@@ -33,7 +33,13 @@ from shlex import quote
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from kvstore.config import CLAIMED_MARKER, JOINING_MARKER, KVD_PREFIX, REMOVED_MARKER, state_directory
+from kvstore.config import (
+    CLAIMED_MARKER,
+    JOINING_MARKER,
+    KVD_PREFIX,
+    REMOVED_MARKER,
+    state_directory,
+)
 from kvstore.local_cluster.cluster_file import (
     CLUSTER_FILE,
     NO_RPCBIND_MARKER,

@@ -22,6 +22,11 @@ _OPTION: Final = re.compile(r"(--[a-z-]+)(?:/--[a-z-]+)?")
 _LINK: Final = re.compile(r"\w+_(SERVICE_(HOST|PORT\w*)=|PORT(_\d+_\w+=|=(tcp|udp|sctp)://))")
 """The beginning of a `NAME=VALUE` that Kubernetes sets for a service called `kvd` or `kvd-...`."""
 
+_LINK_IGNORED: Final = (
+    "ignored, because Kubernetes sets this for a service; set the variable yourself, or use "
+    "--http-port"
+)
+
 
 class EnvironmentParser(OneLineErrorParser):
     """A parser that reads the options that the command line lacks from the environment.
@@ -53,10 +58,7 @@ class EnvironmentParser(OneLineErrorParser):
             if _LINK.match(f"{name}={value}"):
                 # A service `kvd-http` replaces the value that the image has set.
                 if name == "KVD_HTTP_PORT" and "http_port" not in explicit:
-                    self.warnings += (
-                        f"{name}={value}: ignored, because Kubernetes sets this for a service; "
-                        "set the variable yourself, or use --http-port",
-                    )
+                    self.warnings += (f"{name}={value}: {_LINK_IGNORED}",)
             elif action is None:
                 self.warnings += (f"unknown variable {name} is ignored{self._hint(name, options)}",)
             elif action.dest not in explicit and (values := self._values(action, name, value)):

@@ -39,6 +39,7 @@ def etcd_image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     for name in ("etcd", "etcdctl"):
         shutil.copy(program(name), directory)
     dockerfile = "FROM sunrpc-kv\nCOPY etcd etcdctl /usr/local/bin/\nENTRYPOINT []\n"
+    dockerfile += "HEALTHCHECK NONE\n"
     (directory / "Dockerfile").write_text(dockerfile)
     result = docker("build", f"--tag={IMAGE}", str(directory), timeout=600)
     assert result.returncode == 0, result.stderr

@@ -47,3 +47,19 @@ def test_default_mode_of_kubernetes_is_accepted_on_read_only_mount(tmp_path: Pat
     script = 'mount --bind --read-only "$1" "$1" && kvd --check --cluster-key-file="$2"'
     result = run("unshare", "--mount", "sh", "-c", script, "sh", tmp_path, key)
     assert (result.returncode, WARNING in result.stderr) == (0, True), result
+
+
+@pytest.mark.parametrize(
+    ("directory_mode", "mode", "group", "code"),
+    [(0o2770, 0o660, 0, 0), (0o770, 0o660, 0, 1), (0o2770, 0o664, 0, 1), (0o2770, 0o660, 4242, 1)],
+)
+def test_key_may_be_open_to_fs_group_only(
+    tmp_path: Path, directory_mode: int, mode: int, group: int, code: int
+) -> None:
+    key = tmp_path / "key"
+    key.write_text("ab" * 32)
+    for path, path_mode in (tmp_path, directory_mode), (key, mode):
+        os.chown(path, 0, group)
+        path.chmod(path_mode)
+    result = run(command("kvd"), "--check", f"--cluster-key-file={key}")
+    assert (result.returncode, ERROR in result.stderr) == (code, bool(code)), result
