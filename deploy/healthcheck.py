@@ -2,7 +2,7 @@
 """The image's health check: it asks /readyz of the container's node, and exits with 0 or 1.
 
 It reads the port and TLS from the options and variables of the running `kvd`. It runs every few
-seconds, so it imports little: `kvctl health` takes many times as long to start.
+seconds, so it imports little: `kvctl health` takes several times as long to start.
 """
 
 # ruff: noqa: PTH115, PTH118, PTH123, PTH208 (pathlib is slow to import)
@@ -73,7 +73,9 @@ def http_address(process: str) -> tuple[str, int]:
 def main() -> int:
     """Print the node's reply, and return 0 if it is ready."""
     process = find_node()
-    connection = socket.create_connection(http_address(process), TIMEOUT)
+    host, port = http_address(process)
+    # With a `str`, Python would import the IDNA codec.
+    connection = socket.create_connection((host.encode(), port), TIMEOUT)
     if option_values(process, "--tls-cert"):
         import ssl
 
