@@ -9,6 +9,8 @@ import signal
 import sys
 from typing import NoReturn
 
+from rpcgen_py.cmdline import leave_process_1
+
 
 def main() -> int:
     """Run `ipc_suite`; return its exit code."""
@@ -17,6 +19,7 @@ def main() -> int:
 
         exit_unsupported_system("ipc_suite", "Linux")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+    leave_process_1()
     from ipc_suite.cli.main import PROGRAM
     from ipc_suite.errors import MissingPackageError, importing_for
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import signal
 
+from rpcgen_py.cmdline import leave_process_1
+
 
 def server() -> int:
     """Run `calc-server`; return its exit code."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+    leave_process_1()
     from .server import main
 
     return main()
@@ -16,6 +19,7 @@ def server() -> int:
 def client() -> int:
     """Run `calc-client`; return its exit code."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+    leave_process_1()
     from .client import main
 
     return main()
