@@ -2,7 +2,10 @@
 
 round:  revisions to hash ──► health checks to all members ──► hashes ──► report
                ▲                                                            │
-               └──── after the interval, or sooner after a compaction ──────┘
+               └─────────────────────── a pause ────────────────────────────┘
+
+The pause is the interval. It is shorter after a compaction, and longer if the data is large or has
+not changed.
 """
 
 from __future__ import annotations
@@ -26,6 +29,12 @@ ROUND_MAX_NS: Final = 600_000_000_000
 
 _COMPACTED_DIVISOR: Final = 6
 """After a compaction, the next round starts after a sixth of the interval."""
+
+_UNCHANGED_FACTOR: Final = 60
+"""While the members have the data that they last agreed on, the pause is this many intervals."""
+
+_COST_FACTOR: Final = 200
+"""The pause is at least this many times the time spent on the last hash: 0.5 % of a core."""
 
 
 class CorruptionReport(NamedTuple):
@@ -59,13 +68,19 @@ class CorruptionMonitor:
         self._last_compacted_revision = 0
         self._members: frozenset[int] = frozenset()
         self._results: dict[int, HashResult | None] = {}
+        self._agreed_range = NO_CONTENT
+        """The revisions of the last round, if all members agreed and have responded ever since."""
+        self._min_pause_ns = 0
 
     def tick(
-        self, now: int, state_machine: StateMachine, members: AbstractSet[int]
+        self, now: int, state_machine: StateMachine, members: AbstractSet[int], cost_ns: int = 0
     ) -> CorruptionReport | None:
-        """Start a round if one is due, or return the result of a finished one."""
+        """Start a round if one is due, or return the result of a finished one.
+
+        `cost_ns` is the time that this node has spent on the hash of the round.
+        """
         if self.hashed_range == NO_CONTENT:
-            if self._is_due(now, state_machine) and len(members) > 1:
+            if self._is_due(now, state_machine, members) and len(members) > 1:
                 self.hashed_range = HashedRange(
                     state_machine.revision, state_machine.compacted_revision
                 )
@@ -77,6 +92,8 @@ class CorruptionMonitor:
             return None
         report = self._create_report()
         self._last_compacted_revision = self.hashed_range.compacted_revision
+        self._agreed_range = self.hashed_range if report.agreed else NO_CONTENT
+        self._min_pause_ns = cost_ns * _COST_FACTOR
         self._ended_at = now
         self.hashed_range = NO_CONTENT
         return report
@@ -85,15 +102,21 @@ class CorruptionMonitor:
         self, node_id: int, hashed_range: HashedRange, result: HashResult | None
     ) -> None:
         """Record a member's result, or None if it did not respond."""
+        if result is None:  # it may restart, and then has the data of its disk
+            self._agreed_range = NO_CONTENT
         if hashed_range == self.hashed_range and node_id in self._members:
             self._results[node_id] = result
 
-    def _is_due(self, now: int, state_machine: StateMachine) -> bool:
+    def _is_due(self, now: int, state_machine: StateMachine, members: AbstractSet[int]) -> bool:
         if not self._interval_ns:
             return False
-        was_compacted = state_machine.compacted_revision != self._last_compacted_revision
-        interval = self._interval_ns // _COMPACTED_DIVISOR if was_compacted else self._interval_ns
-        return now - self._ended_at >= interval
+        current_range = HashedRange(state_machine.revision, state_machine.compacted_revision)
+        pause = self._interval_ns
+        if current_range.compacted_revision != self._last_compacted_revision:
+            pause //= _COMPACTED_DIVISOR
+        elif current_range == self._agreed_range and members == self._members:
+            pause *= _UNCHANGED_FACTOR
+        return now - self._ended_at >= max(pause, self._min_pause_ns)
 
     def _is_over(self, now: int, members: AbstractSet[int]) -> bool:
         if now - self._started_at >= ROUND_MAX_NS:
@@ -174,12 +197,15 @@ class ContentHasher:
         self._slices: Iterator[bytes | None] | None = None
         self._written_bytes = 0
         """The state machine's `written_bytes` that the hash keeps pace with so far."""
+        self.cost_ns = 0
+        """The time spent on the last requested hash, without its last slice."""
 
     def request(self, hashed_range: HashedRange) -> HashResult:
         """Return the hash of these revisions if it is ready, otherwise let `tick` compute it."""
         if hashed_range != self._hashed_range:
             self.cancel()
             self._hashed_range = hashed_range
+            self.cost_ns = 0
             self._result = _NOT_REQUESTED if hashed_range == NO_CONTENT else _UNDER_WAY
         return self._result
 
@@ -209,7 +235,9 @@ class ContentHasher:
                 self.cancel()
                 return
             self._written_bytes += _WRITTEN_BYTES_PER_STEP
-            if self._clock.now() >= deadline and self._written_bytes >= state_machine.written_bytes:
+            overtime = self._clock.now() - deadline
+            if overtime >= 0 and self._written_bytes >= state_machine.written_bytes:
+                self.cost_ns += SLICE_NS + overtime
                 return
 
     def give_up(self) -> None:

@@ -220,7 +220,7 @@ class Maintenance:
         self._transfer_leadership(now)
         members = members_of(state_machine.conf_state)
         previous_range = self._corruption_monitor.hashed_range
-        report = self._corruption_monitor.tick(now, state_machine, members)
+        report = self._corruption_monitor.tick(now, state_machine, members, self._hasher.cost_ns)
         if report is not None:
             self.update_alarms(report, members)
         if (

@@ -102,10 +102,11 @@ def test_interval_is_shorter_after_a_compaction() -> None:
     for node in MEMBERS:
         corruption_monitor.record_hash(node, corruption_monitor.hashed_range, hash_result("a"))
     assert tick(corruption_monitor, 100).agreed
+    state_machine.revision = 10
     for seconds in range(101, 160):
-        assert tick(corruption_monitor, seconds) is None
+        assert corruption_monitor.tick(seconds * SECOND, state_machine, MEMBERS) is None
         assert corruption_monitor.hashed_range == NO_CONTENT
-    tick(corruption_monitor, 160)
+    corruption_monitor.tick(160 * SECOND, state_machine, MEMBERS)
     assert corruption_monitor.hashed_range != NO_CONTENT
     for node in MEMBERS:
         corruption_monitor.record_hash(node, corruption_monitor.hashed_range, hash_result("a"))
@@ -115,7 +116,37 @@ def test_interval_is_shorter_after_a_compaction() -> None:
     corruption_monitor.tick(170 * SECOND, state_machine, MEMBERS)
     assert corruption_monitor.hashed_range == NO_CONTENT
     corruption_monitor.tick(171 * SECOND, state_machine, MEMBERS)
-    assert corruption_monitor.hashed_range == HashedRange(revision=9, compacted_revision=5)
+    assert corruption_monitor.hashed_range == HashedRange(revision=10, compacted_revision=5)
+
+
+@pytest.mark.parametrize(
+    ("names", "members", "pause"),
+    [
+        ("aaa", MEMBERS, 3600),
+        ("aab", MEMBERS, 60),
+        ("aa-", MEMBERS, 60),
+        ("aaa", MEMBERS | {4}, 60),
+    ],
+)
+def test_unchanged_data_is_compared_seldom(names: str, members: set[int], pause: int) -> None:
+    corruption_monitor = started_monitor()
+    for node, name in enumerate(names, 1):
+        corruption_monitor.record_hash(node, corruption_monitor.hashed_range, hash_result(name))
+    assert tick(corruption_monitor, 100)
+    tick(corruption_monitor, 99 + pause, members)
+    assert corruption_monitor.hashed_range == NO_CONTENT
+    tick(corruption_monitor, 100 + pause, members)
+    assert corruption_monitor.hashed_range != NO_CONTENT
+
+
+def test_member_that_was_away_is_compared_soon() -> None:
+    corruption_monitor = started_monitor()
+    for node in MEMBERS:
+        corruption_monitor.record_hash(node, corruption_monitor.hashed_range, hash_result("a"))
+    assert tick(corruption_monitor, 100).agreed
+    corruption_monitor.record_hash(2, NO_CONTENT, None)
+    tick(corruption_monitor, 160)
+    assert corruption_monitor.hashed_range != NO_CONTENT
 
 
 def test_no_round_for_single_or_disabled_members() -> None:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import pytest
 from msgspec.structs import force_setattr
 
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
+from kvstore.engine.cluster.replica import maintenance
 from kvstore.engine.cluster.replica.compaction import Retention
+from kvstore.engine.cluster.replica.corruption import SLICE_NS, ContentHasher
 from kvstore.engine.cluster.replica.interfaces import HashedRange
 from kvstore.engine.cluster.replica.maintenance import (
     CONFIRM_NS,
@@ -162,6 +164,33 @@ def test_only_a_differing_member_raises_an_alarm() -> None:
     force_setattr(item, "value", b"value")
     group.run(30 * SECOND)
     assert group.alarms() == [set(), set(), set()]
+
+
+def test_hashing_takes_a_small_share_of_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The data keeps changing and is compacted, and a hash takes 100 slices."""
+    slices = 0
+
+    def slow_hash(_state_machine: StateMachine, _revision: int) -> Iterator[bytes | None]:
+        nonlocal slices
+        for _ in range(100):
+            slices += 1
+            yield None
+        yield bytes(raft.CONTENT_HASH_SIZE)
+
+    class SlowClock:
+        """A clock by which each step of a hash takes a whole slice."""
+
+        def now(self) -> int:
+            return slices * SLICE_NS
+
+    monkeypatch.setattr(StateMachine, "hash", slow_hash)
+    monkeypatch.setattr(maintenance, "ContentHasher", lambda _: ContentHasher(SlowClock()))
+    group, leader = MaintainedGroup.settled()
+    for _ in range(10):
+        group.change(leader, put(b"key"))
+        group.change(leader, compact(state_machine(leader).revision))
+        group.run(9 * SECOND)
+    assert slices == 2 * 100 * len(group.nodes)  # each round is followed by a pause of 40 s
 
 
 def compact(revision: int) -> commands.command:
