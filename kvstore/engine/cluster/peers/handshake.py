@@ -176,6 +176,10 @@ class HandshakeResult(NamedTuple):
 
 
 ACCEPTED: Final = HandshakeResult(raft.HELLO_OK)
+RESTORED_SEPARATELY: Final = (
+    "the nodes were restored separately, so each belongs to another cluster; run kvctl snapshot "
+    "restore only once, and give each node its directory from that run"
+)
 STILL_STARTING: Final = HandshakeResult(raft.HELLO_WAIT, "it is still starting")
 
 _JOIN_HINT: Final = (
@@ -316,6 +320,19 @@ class HandshakeRules:
             for info in hello.initial_members
         )
 
+    def is_restored_separately(self, hello: raft.hello) -> bool:
+        """Return True if the caller's cluster and this one are restored from the same snapshot.
+
+        Each restore creates a cluster with its own id. Without a majority, both stay at the
+        snapshot's last entry.
+        """
+        history = self._get_history()
+        return (
+            len(self._get_cluster_ids()) > 1
+            and self.is_claimed(hello)
+            and (hello.applied, hello.terms) == (history.last, history.terms)
+        )
+
     def must_yield(self, hello: raft.hello) -> bool:
         """Return True if this node has to stop, because a working cluster claims its address.
 
@@ -349,6 +366,8 @@ class HandshakeRules:
             )
         if not self.cluster_id:
             return STILL_STARTING if self.has_log else ACCEPTED
+        if self.is_restored_separately(hello):
+            return HandshakeResult(raft.HELLO_WRONG_CLUSTER, RESTORED_SEPARATELY)
         if hello.cluster_id not in {0, self.cluster_id}:
             return HandshakeResult(
                 raft.HELLO_WRONG_CLUSTER,

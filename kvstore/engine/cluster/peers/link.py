@@ -14,7 +14,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PROCEDURES, STEP_TIMEOUT, PeerConnection
-from kvstore.engine.cluster.peers.handshake import STILL_STARTING, HandshakeError
+from kvstore.engine.cluster.peers.handshake import (
+    RESTORED_SEPARATELY,
+    STILL_STARTING,
+    HandshakeError,
+)
 from rpcgen_py import parse_address
 from rpcgen_py.errors import NotSentError, ReplyError, RpcError, XdrError
 
@@ -225,13 +229,17 @@ class MemberChannel:
         """Return True if both nodes accept each other as members of one cluster."""
         context, peer_cluster_id = self._context, reply.hello.cluster_id
         self.cluster_id_mismatch = ""
-        if peer_cluster_id not in {0, context.rules.cluster_id}:
+        if context.rules.is_restored_separately(reply.hello):
+            self.cluster_id_mismatch = f"node {self._node_id}: {RESTORED_SEPARATELY}"
+        elif peer_cluster_id not in {0, context.rules.cluster_id}:
             self.cluster_id_mismatch = (
                 f"node {self._node_id} at {context.address(self._node_id)} belongs to cluster "
                 f"{peer_cluster_id:016x}, but this node to cluster "
                 f"{context.rules.cluster_id:016x}: one of them was first started without --peers, "
-                "or on the data directory of another cluster; stop the one that you do not need"
+                "or on the data directory of another cluster or another restore; stop the one that "
+                "you do not need"
             )
+        if self.cluster_id_mismatch:
             context.warn(self.cluster_id_mismatch)
         if reply.code in {raft.HELLO_UNREACHABLE, raft.HELLO_COPY, raft.HELLO_CONFLICT}:
             context.warn(reply.message)

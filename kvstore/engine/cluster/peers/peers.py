@@ -249,6 +249,8 @@ class Peers:
 
     def on_address_claimed(self, hello: raft.hello) -> None:
         """Record that the cluster of the node that sent `hello` claims this node's address."""
+        if self._rules.is_restored_separately(hello):  # the links report this
+            return
         self._claim_message = (
             f"the address of this node, {self._rules.local_info.address}, is also that of a member "
             f"of cluster {hello.cluster_id:016x}, to which node {hello.node} at {hello.address} "
