@@ -17,7 +17,6 @@ x-etcd: &etcd
 x-kvd: &kvd
   build: ..
   image: sunrpc-kv
-  init: true
   restart: unless-stopped
   stop_grace_period: 15s
   shm_size: 256m
