@@ -79,6 +79,7 @@ if TYPE_CHECKING:
 
     # TLS and key files
     from rpcgen_py.runtime.reloaded_files import is_mounted_secret as is_mounted_secret
+    from rpcgen_py.runtime.reloaded_files import ReloadedFiles as ReloadedFiles
     from rpcgen_py.runtime.tls.session import (
         TlsContexts as TlsContexts,
         accept_tls as accept_tls,

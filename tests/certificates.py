@@ -33,15 +33,31 @@ class Authority:
         self.server = self.issue("server", "/CN=localhost", names)
         self.client = self.issue("client", "/O=Example/CN=alice")
 
-    def issue(self, file: str, subject: str, names: str = "", days: int = 2) -> TlsOptions:
+    def issue(
+        self, file: str, subject: str, names: str = "", days: int = 2, extension: str = ""
+    ) -> TlsOptions:
         """Issue a certificate. Return TLS options that use it and trust this authority."""
         extensions = ["-addext", f"subjectAltName={names}"] if names else []
+        extensions += ["-addext", extension] if extension else []
         ca_key = str(self.directory / "ca.key")
         signing = ["-extensions", "usr_cert", "-CA", self.file, "-CAkey", ca_key]
         signing += ["-days", str(days)]
         files = self._file_options(file)
         _openssl("req", "-x509", *_NEW_KEY, "-subj", subject, *extensions, *signing, *files)
         _, key, _, cert = files
+        return TlsOptions(ca=self.file, cert=cert, key=key)
+
+    def issue_through(self, file: str, extension: str) -> TlsOptions:
+        """Issue a certificate for localhost from a new intermediate authority with `extension`."""
+        request = "req", "-x509", *_NEW_KEY, "-config", "/dev/null"
+        _, ca_key, _, ca_cert = ca_files = self._file_options(f"{file}-ca")
+        signing = "-CA", self.file, "-CAkey", str(self.directory / "ca.key")
+        extensions = "-addext", "basicConstraints=critical,CA:true", "-addext", extension
+        _openssl(*request, "-subj", "/CN=Intermediate", *extensions, *signing, *ca_files)
+        _, key, _, cert = files = self._file_options(file)
+        subject = "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"
+        _openssl(*request, *subject, "-CA", ca_cert, "-CAkey", ca_key, *files)
+        Path(cert).write_text(Path(cert).read_text() + Path(ca_cert).read_text())
         return TlsOptions(ca=self.file, cert=cert, key=key)
 
     def _file_options(self, name: str) -> list[str]:

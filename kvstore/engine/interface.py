@@ -107,6 +107,10 @@ class LocalStorage(Protocol):
     def cache_segment(self) -> str:
         """Name of the shared memory with frequently read keys, or "" if there is none."""
 
+    @property
+    def cache_proof(self) -> str:
+        """Digest by which readers tell that memory from another of the same name."""
+
     def restrict_shared_keys(self, may_share: Callable[[bytes, bytes], bool]) -> None:
         """Remove all keys from the shared memory, and restrict the keys that are added later.
 

@@ -41,7 +41,7 @@ class SharedKeys:
         self.writer.published.set_lease(FAR)
         self.writer.published.set_known_current_at(boot_clock())
         if node is not None:
-            node.properties["cache_segment"] = self.name
+            node.properties.update(cache_segment=self.name, cache_proof=self.segment.proof)
 
     def set_revision(self, revision: int) -> None:
         """Publish the revision of the shared state."""

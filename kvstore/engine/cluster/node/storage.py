@@ -63,6 +63,11 @@ class NodeStorage:
         """The name of the shared memory segment that caches hot keys, or "" if there is none."""
         return "" if self._segment is None else self._segment.name
 
+    @property
+    def cache_proof(self) -> str:
+        """The digest by which readers recognize that segment."""
+        return "" if self._segment is None else self._segment.proof
+
     def restrict_shared_keys(self, may_share: Callable[[bytes, bytes], bool]) -> None:
         """Evict all shared keys, and from now on share only those that `may_share` allows."""
         if self._segment is not None:

@@ -1,0 +1,103 @@
+"""Memory that a client must not use, and the reasons that it gives for misses."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore.hotcache.segments import boot_clock
+from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.client.shared_keys import SharedKeys
+
+Connect = Callable[..., Any]
+SHARED = "/dev/shm"  # noqa: S108 (where Linux keeps shared memory)
+
+
+@pytest.fixture
+def shared_keys(cluster: Cluster) -> Iterator[SharedKeys]:
+    """Yield the leader's shared memory. Only there does `k` exist."""
+    with SharedKeys(cluster.nodes[0]) as keys:
+        keys.set_revision(100)
+        keys.put(b"k", b"shared")
+        yield keys
+
+
+@pytest.mark.parametrize("kind", ["other memory", "copy", "FIFO"])
+def test_other_file_of_same_name_is_ignored(
+    cluster: Cluster, shared_keys: SharedKeys, connect: Connect, kind: str
+) -> None:
+    """The client's host has another file under the name that the node announces."""
+    path, new_path = Path(SHARED + shared_keys.name), Path(f"{SHARED}{shared_keys.name}-new")
+    with SharedKeys() as other_keys:  # with the same ids of cluster and node
+        other_keys.put(b"k", b"forged")
+        if kind == "other memory":  # even the inode is the same
+            shared_keys.damage(0, other_keys.segment.memory.data[:])
+        elif kind == "copy":
+            shutil.copy(path, new_path).replace(path)
+        else:
+            os.mkfifo(new_path, 0o600)
+            new_path.replace(path)
+        with connect(cluster.nodes[0].address, local_cache=True) as store:
+            assert store.get("k") is None
+            assert shared_keys.name in store.cache.reason
+            assert store.cache.node == 0
+
+
+@pytest.mark.needs("namespaces")
+@pytest.mark.skipif(not Path("/proc/self/ns/time").exists(), reason="needs time namespaces")
+@pytest.mark.usefixtures("shared_keys")
+@pytest.mark.parametrize(("offset", "hits"), [(0, "1"), (-1, "0")])
+def test_reader_needs_clock_of_node(cluster: Cluster, offset: int, hits: str) -> None:
+    program = (
+        "import sys, kvstore\n"
+        "with kvstore.connect(sys.argv[1], local_cache=True) as store:\n"
+        "    store.get('k'); print(store.cache.hits)"
+    )
+    unshare = "unshare", "--time", "--fork", f"--boottime={offset}"
+    command = *unshare, sys.executable, "-c", program, cluster.nodes[0].address
+    assert subprocess.check_output(command, text=True, timeout=60).strip() == hits
+
+
+def test_local_follower_is_used_if_leader_is_elsewhere(
+    cluster: Cluster, shared_keys: SharedKeys, connect: Connect
+) -> None:
+    cluster.nodes[0].properties["cache_segment"] = shared_keys.name[:-12] + "0123456789ab"
+    with SharedKeys(cluster.nodes[1]) as keys, connect(cluster.servers, local_cache=True) as store:
+        keys.put(b"k", b"follower")
+        assert store.get("k", consistency="serializable").value == b"follower"
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"key": "other"}, "the key is not in the shared memory of node 1"),
+        ({"key": "large"}, "start kvd with --cache-slot-size=1062 or more"),
+        ({"key": "k", "revision": 1}, "no old revisions"),
+        ({"key": "k", "min_revision": 2}, "does not have revision 2 yet"),
+        ({"key": "k", "consistency": "serializable", "max_age": 1.0}, "is older than max_age"),
+    ],
+)
+def test_miss_has_reason_until_next_hit(
+    cluster: Cluster,
+    shared_keys: SharedKeys,
+    connect: Connect,
+    options: dict[str, Any],
+    reason: str,
+) -> None:
+    with connect(cluster.nodes[0].address) as writer:
+        writer.put("large", "x" * 1000)
+        writer.put("other", "x")
+    shared_keys.set_revision(1)
+    shared_keys.writer.published.set_known_current_at(boot_clock() - 2 * 10**9)
+    with connect(cluster.nodes[0].address, local_cache=True) as store:
+        store.get(**options)
+        assert reason in store.cache.reason
+        assert store.get("k").value == b"shared"
+        assert store.cache.reason == ""
