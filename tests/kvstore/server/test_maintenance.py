@@ -138,14 +138,14 @@ def test_full_disk_raises_alarm(disk: Path) -> None:
 def test_deletes_free_full_disk(disk: Path) -> None:
     with Kvd(disk / "node", segment_size=SEGMENT) as node:
         for number in range(100):
-            put = kvctl("put", f"k{number % 8}", "v" * 20_000, server=node.server)
+            put = kvctl("put", f"k/{number}", "v" * 20_000, server=node.server)
             # The disk may have space again as soon as a snapshot has replaced the log.
             if put.returncode and within(2, lambda: alarms(node) == [("no space", 1)]):
                 break
         else:
             pytest.fail("the disk stored twice its size")
         assert b"disk is full" in put.stderr
-        node.ctl("del", "k1")
+        node.ctl("del", "--prefix", "k/1")
         assert within(60, lambda: kvctl("put", "k", "w", server=node.server).returncode == 0)
         assert within(60, lambda: alarms(node) == [])
         node.stop()
