@@ -226,7 +226,8 @@ class Snapshotter(Generic[StateMachineType]):
             last_unneeded = min(last_unneeded, self._pinned_index)
         if last_unneeded < last:
             # A follower that is behind must not take the memory that changes need.
-            if size <= min(self._room_factor * self._usual_room, self._space.spare_memory):
+            spare = max(self._space.spare_memory, policy.waiting_size)
+            if size <= min(self._room_factor * self._usual_room, spare):
                 last = last_unneeded
             else:
                 log.warning("a follower is %d bytes behind, and needs a new snapshot", size)
