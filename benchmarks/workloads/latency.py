@@ -10,6 +10,7 @@ import statistics
 import subprocess
 import tempfile
 import time
+from itertools import product
 from pathlib import Path
 
 from benchmarks.peers import find_versions, require_programs
@@ -20,21 +21,22 @@ from benchmarks.workloads.run import Client, build_go_client, find_go_client_ver
 
 KEYS = 1_000_000
 FEW_KEYS = 2000
-GET_RATE = PUT_RATE = 500
-"""Calls a second. Both sides can do several times as many on two cores."""
-SECONDS = 75
-"""Long enough for kvd's first audit, which hashes all keys."""
+LOADS = {"light": (200, 75), "heavy": (500, 30)}
+"""Gets a second, beside as many puts, and the seconds of each load.
+
+The light one lasts into kvd's first audit, which hashes all keys. The heavy one fills two cores.
+"""
 SETTLE_SECONDS = 5
 """Time after the restart in which followers finish loading their keys."""
 TIMEOUT = 900.0
 QUANTILES = {"p50": 500, "p99": 990, "p999": 999}
 """The names of the figures, and their thousandths."""
 
-NOTE = f"""\
+NOTE = """\
 Each side has three nodes, and values of 256 bytes. After a restart of all nodes, etcd's client for
-Go makes {GET_RATE} linearizable gets and {PUT_RATE} puts a second for {SECONDS} s, to random keys
-and over all three nodes. It starts each call on time, even if earlier ones have not ended. The
-ratio is our time divided by etcd's, so lower is better."""
+Go makes linearizable gets, and as many puts, to random keys and over all three nodes. It starts
+each call on time, even if earlier ones have not ended. The ratio is our time divided by etcd's, so
+lower is better."""
 
 
 def run(*, quick: bool) -> Section:
@@ -50,18 +52,21 @@ def run(*, quick: bool) -> Section:
             theirs = _measure(client, etcd, keys, quick=quick)
     rows: list[Row] = []
     figures: Figures = {}
-    for name, thousandths in QUANTILES.items():
-        our_time, etcd_time = ours[thousandths - 1], theirs[thousandths - 1]
+    for load, (name, thousandths) in product(LOADS, QUANTILES.items()):
+        our_time, etcd_time = ours[load][thousandths - 1], theirs[load][thousandths - 1]
         ratio = our_time / etcd_time
         cells = {"kvd, ms": f"{our_time:.1f}", "etcd, ms": f"{etcd_time:.1f}"}
-        rows.append(Row(f"get, p{thousandths / 10:g}", cells | {"ratio": f"{ratio:.2f}"}))
-        figures |= {name: ratio, f"kvd.{name}": our_time, f"etcd.{name}": etcd_time}
+        row = f"{LOADS[load][0]} gets/s, p{thousandths / 10:g}"
+        rows.append(Row(row, cells | {"ratio": f"{ratio:.2f}"}))
+        figures |= {f"{load}.{name}": ratio, f"{load}-ms.{name}": our_time}
     peers = find_versions("etcd") | {"clientv3": find_go_client_version()}
     return Section(f"Latency of gets beside puts, with {keys:,} keys", rows, figures, peers, NOTE)
 
 
-def _measure(client: Client, server: Cluster | Etcd, keys: int, *, quick: bool) -> list[float]:
-    """Return the 999 quantiles of the gets' latencies, in milliseconds."""
+def _measure(
+    client: Client, server: Cluster | Etcd, keys: int, *, quick: bool
+) -> dict[str, list[float]]:
+    """Return the 999 quantiles of the gets' latencies under each load, in milliseconds."""
 
     def run_client(*arguments: object) -> str:
         command = [*client("", server), *map(str, arguments)]
@@ -70,5 +75,9 @@ def _measure(client: Client, server: Cluster | Etcd, keys: int, *, quick: bool) 
     run_client("fill", keys)
     server.restart()
     time.sleep(0 if quick else SETTLE_SECONDS)
-    output = run_client("latency", keys, GET_RATE, PUT_RATE, 1 if quick else SECONDS)
-    return statistics.quantiles(map(float, output.split()), n=1000, method="inclusive")
+    quantiles = {}
+    for load, (rate, seconds) in LOADS.items():
+        output = run_client("latency", keys, rate, 1 if quick else seconds)
+        latencies = map(float, output.split())
+        quantiles[load] = statistics.quantiles(latencies, n=1000, method="inclusive")
+    return quantiles

@@ -2,10 +2,11 @@
 //
 //	load ENDPOINTS fill [KEYS]
 //	load ENDPOINTS WORKLOAD CALLERS SECONDS
-//	load ENDPOINTS latency KEYS GET_RATE PUT_RATE SECONDS
+//	load ENDPOINTS latency KEYS RATE SECONDS
 //
 // The first form puts the keys. The second one prints the calls per second. ../python_load.py has
-// the same workloads. The third one prints the milliseconds that each get has taken.
+// the same workloads. The third one makes RATE gets and RATE puts a second, and prints the
+// milliseconds that each get has taken.
 package main
 
 import (
@@ -201,9 +202,9 @@ func main() {
 		return
 	case "latency":
 		keys, pool = parseInt(os.Args[3]), connect(endpoints, 2)
-		getRate, putRate, seconds := parseInt(os.Args[4]), parseInt(os.Args[5]), parseInt(os.Args[6])
-		go measureLatencies(pool[0], put, putRate, seconds)
-		for _, latency := range measureLatencies(pool[1], get, getRate, seconds) {
+		rate, seconds := parseInt(os.Args[4]), parseInt(os.Args[5])
+		go measureLatencies(pool[0], put, rate, seconds)
+		for _, latency := range measureLatencies(pool[1], get, rate, seconds) {
 			fmt.Println(latency.Seconds() * 1000)
 		}
 		return
