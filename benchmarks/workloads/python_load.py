@@ -1,13 +1,16 @@
 """One workload from one asyncio program: with our client on kvd, or with aetcd on etcd.
 
     python -m benchmarks.workloads.python_load kvd|etcd://HOST:PORT WORKLOAD CALLERS SECONDS
+    python -m benchmarks.workloads.python_load kvd|etcd://HOST:PORT latency KEYS RATE SECONDS
 
-It prints the calls per second. go/main.go has the same workloads, and puts the keys.
+The first form prints the calls per second, and the second one the milliseconds of each get.
+go/main.go has the same workloads, and puts the keys.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import random
 import sys
@@ -155,15 +158,47 @@ async def measure_rate(call: Call, callers: int, seconds: float) -> float:
     return count / (time.perf_counter() - start)
 
 
-async def main(address: str, workload: str, callers: str, seconds: str) -> NoReturn:
-    """Print the rate or the first error, and exit without waiting for watchers and callers."""
+async def measure_latencies(call: Call, rate: int, seconds: int) -> list[float]:
+    """Make calls at a fixed rate, also while earlier ones wait. Return their milliseconds."""
+    await call()
+    latencies: list[float] = []
+
+    async def timed_call() -> None:
+        called = time.perf_counter()
+        await call()
+        latencies.append((time.perf_counter() - called) * 1000)
+
+    start = time.perf_counter()
+    async with asyncio.TaskGroup() as calls:
+        for number in range(rate * seconds):
+            await asyncio.sleep(start + number / rate - time.perf_counter())
+            calls.create_task(timed_call())
+    return latencies
+
+
+async def print_latencies(client: Client, keys: int, rate: int, seconds: int) -> None:
+    """Print the milliseconds of `rate` gets a second, beside as many puts."""
+    gc.freeze()  # or else the client's own collector would pause it
+    latencies, _ = await asyncio.gather(
+        measure_latencies(lambda: client.get(choose_key(keys)), rate, seconds),
+        measure_latencies(lambda: client.put(choose_key(keys), VALUE), rate, seconds),
+    )
+    print(*latencies, flush=True)
+
+
+async def main(address: str, workload: str, *numbers: str) -> NoReturn:
+    """Print the result or the first error, and exit without waiting for watchers and callers."""
     url = urlsplit(address)
     client = OurClient() if url.scheme == "kvd" else EtcdClient()
     await client.connect(str(url.hostname), int(url.port or 0))
     try:
         async with asyncio.TaskGroup() as tasks:
-            call = await create_call(client, workload, tasks)
-            print(await measure_rate(call, int(callers), float(seconds)), flush=True)
+            if workload == "latency":
+                await print_latencies(client, *map(int, numbers))
+            else:
+                callers, seconds = numbers
+                call = await create_call(client, workload, tasks)
+                print(await measure_rate(call, int(callers), float(seconds)), flush=True)
             os._exit(0)
     except ExceptionGroup as errors:
         error = errors.exceptions[0]

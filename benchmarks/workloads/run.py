@@ -90,7 +90,7 @@ def run(*, quick: bool) -> Section:
     with tempfile.TemporaryDirectory() as scratch:
         go_client = build_go_client(Path(scratch))
         run_servers = partial(_run_servers, go_client)
-        for language, client in (("python", _python_client), ("go", go_client)):
+        for language, client in (("python", python_client), ("go", go_client)):
             for workload, result in measure_all(client, run_servers, quick=quick).items():
                 rows.append(_row(language, workload, result))
                 ratio, rate = (
@@ -171,7 +171,8 @@ def _run_servers(go_client: Client) -> Iterator[Servers]:
         yield servers
 
 
-def _python_client(name: str, server: Cluster | Etcd) -> list[str]:
+def python_client(name: str, server: Cluster | Etcd) -> list[str]:
+    """Return the command of python_load.py for the leader of "kvd" or "etcd"."""
     address = f"{name}://127.0.0.1:{server.find_leader_port()}"
     return [sys.executable, "-m", "benchmarks.workloads.python_load", address]
 
