@@ -470,7 +470,7 @@ def _allocate(name: str, descriptor: int, header_size: int, size: int) -> None:
             raise
         raise IpcError(
             f"{name}: no room for {size} bytes in {DIRECTORY}; make it larger, for example with "
-            f"'mount -o remount,size=1G {DIRECTORY}'"
+            f"'mount -o remount,size=1G {DIRECTORY}', or Docker's --shm-size"
         ) from None
 
 

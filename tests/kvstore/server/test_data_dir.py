@@ -260,3 +260,12 @@ def test_copy_replaces_only_unreachable_node(tmp_path: Path) -> None:
             assert not is_serving(cluster.nodes[node])
             assert is_serving(copy)
             assert "stop one of them" in cluster.nodes[node].stop()
+
+
+def test_node_does_not_start_empty_beside_a_restored_one(tmp_path: Path) -> None:
+    with Kvd(tmp_path / "old") as node:
+        node.ctl("snapshot", "save", str(tmp_path / "backup"))
+        node.ctl("snapshot", "restore", str(tmp_path / "backup"), f"--dir={tmp_path / 'data'}")
+    for _ in range(2):
+        code, errors = Kvd(tmp_path / "data").run_to_exit()
+        assert (code, f"use --data-dir={tmp_path}/data/node-1" in errors) == (1, True), errors

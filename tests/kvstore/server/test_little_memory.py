@@ -93,3 +93,10 @@ def test_history_stays_if_compaction_is_off(tmp_path: Path) -> None:
                     for _ in range(300):
                         store.put("k", DATA)
                 assert store.get("k", revision=first).value == b"first"
+
+
+def test_too_little_memory_is_refused(tmp_path: Path) -> None:
+    node = Kvd(tmp_path)
+    with limited_memory([node], size=64 * MIB):
+        code, errors = node.run_to_exit()
+    assert (code, "limited to 64 MiB, but a node needs 96 MiB" in errors) == (1, True), errors
