@@ -62,12 +62,12 @@ if TYPE_CHECKING:
 
     # Limits of a server, and fairness among its clients
     from rpcgen_py.runtime.rate_limited_log import RateLimitFilter as RateLimitFilter
-    from rpcgen_py.runtime.transport.aio.handlers import SMALL_CALL as SMALL_CALL
     from rpcgen_py.runtime.transport.aio.turns import (
         TIME_SLICE as TIME_SLICE,
         TurnScheduler as TurnScheduler,
     )
     from rpcgen_py.runtime.transport.limits import (
+        SMALL_CALL as SMALL_CALL,
         TRUSTED as TRUSTED,
         URGENT as URGENT,
         HandshakeQueue as HandshakeQueue,

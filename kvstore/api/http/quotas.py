@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from kvstore.api.http.memory_queue import MemoryQueue
 from rpcgen_py import rate_limited_logger
-from rpcgen_py.lowlevel import SMALL_CALL, TIME_SLICE, MemoryQuota, TurnScheduler
+from rpcgen_py.lowlevel import TIME_SLICE, MemoryQuota, TurnScheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,6 +52,7 @@ class ServerQuotas:
         self, limits: Limits, max_calls: int, on_limit: Callable[[LimitName], object]
     ) -> None:
         self.limits = limits
+        self.small_call = limits.small_call
         self.on_limit = on_limit
         self.turns = TurnScheduler(asyncio.get_running_loop())
         self.request_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
@@ -117,7 +118,7 @@ class ServerQuotas:
         """
         limits = self.limits
         extra_calls = limits.max_connections if is_first else 0
-        extra_size = extra_calls * SMALL_CALL if size < SMALL_CALL else 0
+        extra_size = extra_calls * self.small_call if size < self.small_call else 0
         if self._call_size >= limits.max_call_bytes + extra_size:
             return "call_bytes"
         return "calls" if self._call_count >= self._max_calls + extra_calls else None
@@ -194,13 +195,14 @@ class ConnectionShare:
             if largest := self.quotas.stranger_memory.update(self, size):
                 largest.evict("incomplete_call_bytes")
             return
-        is_large = request_size > SMALL_CALL or response_size > SMALL_CALL
+        small = self.quotas.small_call
+        is_large = request_size > small or response_size > small
         if (is_large or self._is_charged) and not self._is_closed:
             self._is_charged = is_large
-            size = max(request_size - SMALL_CALL, 0)
+            size = max(request_size - small, 0)
             if largest := self.quotas.request_memory.update(self, size):
                 largest.evict("incomplete_call_bytes")
-            size = 0 if self._is_closed else max(response_size - SMALL_CALL, 0)
+            size = 0 if self._is_closed else max(response_size - small, 0)
             if largest := self.quotas.response_memory.update(self, size):
                 largest.evict("unread_reply_bytes")
 

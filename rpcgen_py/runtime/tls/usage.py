@@ -17,13 +17,22 @@ if TYPE_CHECKING:
 _WRONG_USAGE: Final = (26, 32, 79)
 """OpenSSL's X509_V_ERR_INVALID_PURPOSE, KEYUSAGE_NO_CERTSIGN and INVALID_CA."""
 
+_UNKNOWN_ISSUER: Final = (2, 18, 19, 20, 21)
+"""Its errors for a chain that leads to no trusted authority."""
+
 
 def check_usages(options: TlsOptions) -> None:
-    """Raise ValueError if the certificate or one of its authorities forbids one of `usages`."""
+    """Raise ValueError if the certificate's chain does not meet `usages` and `check_issuer`."""
     for usage in options.usages:
         is_server = usage == "serverAuth"
         try:
             error = _verify(options, options.ca, is_server=is_server) if options.ca else None
+            if options.check_issuer and error and error.verify_code in _UNKNOWN_ISSUER:
+                raise ValueError(
+                    f"{options.cert}: no authority in {options.ca} has issued this certificate, so "
+                    "others would reject it; add its authority there on all hosts, or add the "
+                    "missing intermediate certificates to this file"
+                )
             if is_server and (not options.ca or (error and error.verify_code not in _WRONG_USAGE)):
                 # Clients may trust other authorities than `ca`.
                 error = _verify(options, options.cert, is_server=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -101,3 +102,16 @@ def test_miss_has_reason_until_next_hit(
         assert reason in store.cache.reason
         assert store.get("k").value == b"shared"
         assert store.cache.reason == ""
+
+
+def test_silent_remote_node_is_not_asked_again_soon(
+    cluster: Cluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvstore.client.local_cache.is_local", lambda _: False)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        with connect(f"{cluster.nodes[0].address},{address}", local_cache=True) as store:
+            store.cache.pauses = 0.0, 0.0
+            store.get("k")
+            store.get("k")
+            assert f"{address} did not reply in time" in store.cache.reason

@@ -6,12 +6,13 @@ import shutil
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore.engine.cluster.peers.discovery import StartupError
 from kvstore.server.listeners import load_certificates
 from kvstore.server.options import parse
 from rpcgen_py import TlsOptions
-from tests.certificates import authority
+from tests.certificates import Authority, authority
 from tests.kvstore.cluster import Cluster, Kvd, tls_flags
 
 ONLY_SERVER = "extendedKeyUsage=serverAuth"
@@ -55,6 +56,15 @@ def test_wrong_usage_is_rejected(extension: str, usage: str) -> None:
 def test_usage_of_authority_counts(extension: str, is_rejected: bool) -> None:
     tls = authority().issue_through("chained", extension)
     assert ("does not allow" in rejection(*tls_flags(tls))) is is_rejected
+
+
+def test_member_needs_certificate_of_its_authority(tmp_path: Path) -> None:
+    public = Authority(tmp_path, "Public").issue(
+        "node", "/CN=node", "DNS:localhost", 2, ONLY_SERVER
+    )
+    flags = tls_flags(replace(public, ca=authority().server.ca))
+    assert "has issued this certificate" in rejection(*flags, "--peers=localhost:1")
+    assert rejection(*flags) == ""  # alone, the node needs `ca` only for its clients
 
 
 def test_node_that_is_no_client_needs_only_server_usage() -> None:

@@ -75,6 +75,14 @@ def test_advertised_host_gets_port_of_node(arguments: list[str], address: str | 
     assert options(*arguments, KVD_ADVERTISE="host").advertise == address
 
 
+def test_member_does_not_advertise_default_of_image(capsys: pytest.CaptureFixture[str]) -> None:
+    image = {"KVD_ADVERTISE": "localhost", "KVD_LISTEN": "::"}
+    assert options("--peers=other:1", "--listen=10.0.0.1", **image).advertise is None
+    with pytest.raises(SystemExit):
+        options("--peers=other:1", **image)
+    assert "add KVD_ADVERTISE=HOST:PORT" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     ("variables", "message"),
     [

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
 
 import kvstore
+from benchmarks.store.load_run import record
 from kvstore.errors import NoSpaceError
+from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import Cluster, Kvd, limited_memory, resident_memory, small_disk
+from tests.kvstore.service.calls import PROCEDURES, arguments
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +59,24 @@ def test_memory_levels_off_under_overwrites(tmp_path: Path) -> None:
             node.kill()
         cluster.start(*cluster.nodes)
         cluster.nodes[1].ctl("put", "k", "v")
+
+
+async def test_many_connections_cannot_kill_a_node(tmp_path: Path) -> None:
+    """Each call is small by the limits of a large node."""
+    call = record(PROCEDURES["KV_PUT"], arguments("KV_PUT", put=put_op(b"k", DATA[:60_000])))
+
+    async def put(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError):  # the node closes some connections
+            for _ in range(2):
+                writer.write(call)
+                await reader.read(4096)
+
+    node = Kvd(tmp_path)
+    with limited_memory([node], size=160 * MIB), node.launched():
+        node.wait_until_ready()
+        streams = [await asyncio.open_connection("localhost", node.port) for _ in range(900)]
+        await asyncio.gather(*(put(*stream) for stream in streams))
+        node.ctl("put", "k", "v")
 
 
 def test_leader_keeps_only_the_history_that_a_follower_has_room_for(tmp_path: Path) -> None:

@@ -140,9 +140,6 @@ DEFERRED: Final = DeferredMarker.DEFERRED
 
 Task = asyncio.Task
 
-SMALL_CALL: Final = 65536
-"""Bytes of a call that a connection may send even if others have used up the limits."""
-
 _CHECK_INTERVAL: Final = 0.002
 """Seconds between checks for unfinished `DeferredReply`s during shutdown."""
 
@@ -188,6 +185,7 @@ class HandlerRunner(TurnScheduler):
         self._calls: dict[Call, DeferredReply | None] = {}  # until they are released
         self._total_size = 0
         self._max_size = limits.max_call_bytes
+        self.small_call = limits.small_call
         self._tasks: set[asyncio.Future[Any]] = set()
 
     def run(
@@ -285,7 +283,7 @@ class HandlerRunner(TurnScheduler):
         count = len(self._calls) - self._count_long_polls()
         self.is_exhausted = (
             count >= self.max_total + limits.max_connections
-            or size >= self._max_size + limits.max_connections * SMALL_CALL
+            or size >= self._max_size + limits.max_connections * self.small_call
         )
         self.is_blocked = self.is_paused or self.is_exhausted or size >= self._max_size
         self.is_full = self.is_blocked or count >= self._max_calls

@@ -14,7 +14,7 @@ from rpcgen_py.runtime.precomputed_headers import MARK_SIZE
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.record_marking import RecordError
 from rpcgen_py.runtime.server_core import Call, ServerConnection
-from rpcgen_py.runtime.transport.aio.handlers import DEFERRED, SMALL_CALL
+from rpcgen_py.runtime.transport.aio.handlers import DEFERRED
 from rpcgen_py.runtime.transport.aio.sockets import Receiver, receive_buffer, transport_peer
 from rpcgen_py.runtime.transport.aio.turns import ROUND_TIME
 from rpcgen_py.runtime.transport.connection import clamp_delay
@@ -402,6 +402,7 @@ class ServerStream(Receiver):
                 log.info("%s has disconnected: %s", self._connection.peer, exc.strerror or exc)
             self._connection.drop = _ignore_drop
             self._connections.update_incomplete(self, 0)
+            self._parser.discard()  # a queue may still refer to this object
             self._replies.clear()
             self._release_calls()
             self._connection.cancel()
@@ -480,6 +481,7 @@ class ServerStream(Receiver):
             "%s has the largest of too many incomplete calls: closing", self._connection.peer
         )
         self.drop()
+        self._parser.discard()  # now, as thousands more may be read before the connection is lost
 
     def drop_over_quota(self) -> None:
         """Close the connection at once, because there are too many unsent replies."""
@@ -552,7 +554,7 @@ class ServerStream(Receiver):
                         is_blocked = self._is_blocked()
             else:  # the loop ended because no call may start
                 self._hold_back()
-            buffered_size = max(self._parser.buffered_size - SMALL_CALL, 0)
+            buffered_size = max(self._parser.held_size - runner.small_call, 0)
             if buffered_size != self._buffered_size and not self.is_trusted:
                 self._connections.update_incomplete(self, buffered_size)
                 self._buffered_size = buffered_size
@@ -581,7 +583,7 @@ class ServerStream(Receiver):
         runner = self._runner
         if not runner.is_blocked:
             return True
-        has_room = self._parser.buffered_size < SMALL_CALL and not runner.is_exhausted
+        has_room = self._parser.held_size <= runner.small_call and not runner.is_exhausted
         return not runner.is_paused and (has_room or self.is_trusted)
 
     def _report_limit(self) -> None:
