@@ -70,8 +70,11 @@ They need it up to three times: in the newest snapshot, in the log after it, and
 """
 
 MIN_HISTORY: Final = 8 << 20
-"""Bytes of old versions that every node asks to keep. Watches need them, and the least of all
-members counts, even if other programs have filled its disk."""
+"""The lowest `max_history` in bytes.
+
+The leader follows the smallest member. Without this minimum, one full disk would take the history
+from the watches on all nodes.
+"""
 
 
 class ResourceMonitor:
