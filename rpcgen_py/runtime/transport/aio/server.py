@@ -117,7 +117,7 @@ class AsyncServer:
     `dispatcher` is for servers that forward calls to others. It gets every record. The programs
     that `add` registers then get no calls, and `hooks` do not run.
 
-    Raises ValueError if a file of `tls` is missing or invalid, or if one of the three limits for
+    Raises ValueError if a file of `tls` is missing or invalid, or if one of the four limits for
     connections and calls is below 1.
     """
 
@@ -140,6 +140,8 @@ class AsyncServer:
             max_queued=max_queued,
             max_queued_total=max_queued_total,
         )
+        if max_queued_bytes is not None:
+            check_counts(max_queued_bytes=max_queued_bytes)
         self._core, self._limits, self._contexts = resolve_server_options(
             max_connections=max_connections,
             max_queued=max_queued,
