@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.api.http.jobs import Job
+from kvstore.api.http.jobs import Job, JobFuture
 
 
 def start(coroutine: Coroutine[Any, Any, Any]) -> tuple[Job, asyncio.Future[Any]]:
@@ -45,3 +45,24 @@ async def test_job_can_be_cancelled(moment: str) -> None:
     job.cancel()
     assert isinstance(await outcome, asyncio.CancelledError)
     assert future.cancelled() == (moment == "waiting")
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_job_future_schedules_its_job_at_once(is_cancelled: bool) -> None:
+    future = JobFuture()
+    scheduled: list[Job] = []
+    outcomes: list[object] = []
+    job = Job(wait_for(future), scheduled.append, lambda _, outcome: outcomes.append(outcome))
+    scheduled.pop().step()
+    future.set_result(7)
+    future.wake()
+    assert (scheduled, outcomes) == ([job], [])
+    if is_cancelled:
+        job.cancel()
+    future.wake()
+    await asyncio.sleep(0)
+    assert scheduled == [job]  # a second step would resume a coroutine that has ended
+    job.step()
+    assert [type(outcome) for outcome in outcomes] == [
+        asyncio.CancelledError if is_cancelled else int
+    ]
