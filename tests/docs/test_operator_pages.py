@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore.cli.exit_codes import ExitCode
+from kvstore.mvcc.log_commands import FEATURE_LEVEL_MAX as LEVEL
 from tests.docs.operator_hosts import (
     CLIENT,
     NAMES,
@@ -222,8 +223,10 @@ def test_upgrade_without_downtime(hosts: ServiceHosts) -> None:
         for step in (*upgrade, *downgrade, *upgrade) if name == "host1" else upgrade:
             hosts.follow_step(name, step)
         assert output_of(hosts.terminals[name], "/opt/sunrpc-kv/bin/kvd --version") == ["kvd 0.2.0"]
-    assert within(60, lambda: output_of(host1, show_level.command) == ["feature_level: 2"])
-    assert before == ["feature_level: 1"]
+    assert within(
+        60, lambda: output_of(host1, show_level.command) == [f"feature_level: {LEVEL + 1}"]
+    )
+    assert before == [f"feature_level: {LEVEL}"]
     host1.follow(compare)
     output_of(client, "touch enough; wait $!")
     assert output_of(client, "cat errors") == []

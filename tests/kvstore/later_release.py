@@ -1,6 +1,6 @@
 """A kvd from a hypothetical future release, for upgrade tests.
 
-Feature level 2 adds a checksum to each entry, and a new command: a put whose key begins with
+Its feature level adds a checksum to each entry, and a new command: a put whose key begins with
 `append/` appends to the value.
 """
 
@@ -26,8 +26,9 @@ from kvstore.mvcc.command_results import CommandResult
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.server import raft_backend
 from kvstore.server.main import main
-from tests.kvstore.changes import as_command, put
+from tests.kvstore.changes import as_command, put, put_op, txn_op
 
+LATER_LEVEL = log_commands.FEATURE_LEVEL_MAX + 1
 COMMAND_APPEND = 1000
 COMMAND_VERSION = 2
 """The `command_version` of entries with a checksum."""
@@ -39,6 +40,14 @@ class Append(msgspec.Struct, frozen=True):
     key: bytes
     value: bytes
     kind: int = COMMAND_APPEND
+
+
+def _as_txn(change: Append) -> kv.kv_txn_op:
+    return txn_op(put_op(change.key, change.value))
+
+
+_APPEND: Any = Append  # it is no arm of this release's `command_change`
+log_commands.KINDS[COMMAND_APPEND] = log_commands.KeyKind(_APPEND, LATER_LEVEL, _as_txn)
 
 
 def append(key: bytes, value: bytes) -> Any:
@@ -68,12 +77,8 @@ def decode(entry: raft.entry) -> commands.command | None:
     return commands.command.from_xdr(body)
 
 
-def level_needed(change: commands.command_change) -> int:
-    return 2 if change.kind == COMMAND_APPEND else 1
-
-
 class LaterStateMachine(StateMachine):
-    feature_level_max = 2
+    feature_level_max = LATER_LEVEL
 
     def apply(self, entry: raft.entry, command: commands.command | None) -> CommandResult | None:
         change: Any = None if command is None else command.change
@@ -88,7 +93,6 @@ LATER_RELEASE = SoftwareRelease(
     state_machine=LaterStateMachine,
     encodings=(*THIS_RELEASE.encodings, (COMMAND_VERSION, encode)),
     decode=decode,
-    level_needed=level_needed,
 )
 
 

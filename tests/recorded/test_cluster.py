@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.mvcc.log_commands import FEATURE_LEVEL_MAX as LEVEL
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.network_namespaces import command
 from tests.recorded.cluster import load_history, read_history, restore_files
@@ -62,7 +63,7 @@ def test_rolling_upgrade_and_rejected_downgrade(files: Path, tmp_path: Path) -> 
     first, second, third = cluster.nodes.values()
     third.program = LATER_RELEASE
     with cluster:
-        assert within(60, lambda: levels(cluster) == "111")
+        assert within(60, lambda: levels(cluster) == str(LEVEL) * 3)
         assert within(60, lambda: addresses(first) == set(cluster.servers.split(",")))
         for leader in (3, 1):  # first the upgraded node leads, then an old one
             first.ctl("move-leader", str(leader))
@@ -75,15 +76,17 @@ def test_rolling_upgrade_and_rejected_downgrade(files: Path, tmp_path: Path) -> 
         assert within(60, lambda: cluster.leader() == 3)
         result = kvctl("put", "append/k", "x", server=third.server)
         assert result.returncode != 0
-        assert b"needs feature level 2, but the cluster uses 1" in result.stderr
+        assert (
+            b"needs feature level %d, but the cluster uses %d" % (LEVEL + 1, LEVEL) in result.stderr
+        )
         assert kvctl("get", "append/k", server=third.server).returncode == 1  # no such key
         first.ctl("hash")  # fails if the nodes' data differs
         for node in (first, second):
             node.stop()
             node.program = LATER_RELEASE
             node.start()
-        assert within(60, lambda: levels(cluster) == "222")
-        # At feature level 2, a put appends to the value if its key begins with append/.
+        assert within(60, lambda: levels(cluster) == str(LEVEL + 1) * 3)
+        # At the new feature level, a put appends to the value if its key begins with append/.
         for value in ("a", "b", "c"):
             cluster.nodes[cluster.leader()].ctl("put", "append/k", value)
         for node in cluster.nodes.values():
