@@ -70,4 +70,4 @@ class MemberPages:
             reply = await self._forwarder.query_member(node_id, STATUS, arg, _MEMBER_TIMEOUT)
         except (RpcError, XdrError):
             return None
-        return reply.result.ok if reply.result.code == kv.KV_OK else None
+        return reply.result.ok if isinstance(reply.result, kv.kv_status_result_KV_OK) else None

@@ -15,6 +15,7 @@ from kvstore.api.etcd.transactions import txn
 from kvstore.api.etcd.translation import ApiError, GrpcCode, error_for_code, header
 from kvstore.api.etcd.watches import watch
 from kvstore.api.http.messages import MAX_BODY, HttpError
+from kvstore.service import procedures
 from kvstore.service.accounts import TooManyLoginsError
 from kvstore.service.health import RefusingNode
 from kvstore.service.in_process_calls import HEADER
@@ -44,7 +45,7 @@ _ALARMS: Final = {kv.KV_ALARM_NO_SPACE: pb.NOSPACE, kv.KV_ALARM_CORRUPT: pb.CORR
 
 async def member_list(_: pb.MemberListRequest, context: ApiRequestContext) -> pb.MemberListResponse:
     """Return the members, with the last client URL that this node knows of each."""
-    reply = await context.call(context.service.KV_STATUS, kv.kv_status_args(HEADER))
+    reply = await context.call(procedures.STATUS, kv.kv_status_args(HEADER))
     ok = reply.result.ok
     addresses = await asyncio.gather(
         *(_http_address(context.service, member.node.id) for member in ok.members)
@@ -73,7 +74,7 @@ async def _http_address(service: KvService, node_id: int) -> str:
 
 async def status(_: pb.StatusRequest, context: ApiRequestContext) -> pb.StatusResponse:
     """Return the state of this node."""
-    reply = await context.call(context.service.KV_STATUS, kv.kv_status_args(HEADER))
+    reply = await context.call(procedures.STATUS, kv.kv_status_args(HEADER))
     ok = reply.result.ok
     return pb.StatusResponse(
         header=header(reply.header),
@@ -115,7 +116,7 @@ async def alarms(request: pb.AlarmRequest, context: ApiRequestContext) -> pb.Ala
     """Return the alarms that etcd also has. Clients cannot clear them."""
     if request.action != pb.AlarmRequest.GET:
         raise ApiError(GrpcCode.UNIMPLEMENTED, "kvd: alarms end when their cause is gone")
-    reply = await context.call(context.service.KV_STATUS, kv.kv_status_args(HEADER))
+    reply = await context.call(procedures.STATUS, kv.kv_status_args(HEADER))
     etcd_alarms = [
         pb.AlarmMember(memberID=alarm.node_id, alarm=_ALARMS[alarm.kind])
         for alarm in reply.result.ok.alarms

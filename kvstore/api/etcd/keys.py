@@ -15,6 +15,7 @@ from kvstore.api.etcd.translation import (
     header,
     put_op,
 )
+from kvstore.service import procedures
 from kvstore.service.in_process_calls import HEADER
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 async def put(request: pb.PutRequest, context: ApiRequestContext) -> pb.PutResponse:
     """Put a key."""
     arg = kv.kv_put_args(HEADER, kv.KV_WAIT_QUORUM, put_op(request))
-    reply = await context.call(context.service.KV_PUT, arg)
+    reply = await context.call(procedures.PUT, arg)
     ok = reply.result.ok
     response = pb.PutResponse()
     fill_header(response.header, reply.header, ok.commit.revision)
@@ -38,7 +39,7 @@ async def delete(
 ) -> pb.DeleteRangeResponse:
     """Delete a range."""
     arg = kv.kv_delete_args(HEADER, kv.KV_WAIT_QUORUM, delete_op(request))
-    reply = await context.call(context.service.KV_DELETE, arg, kv.KV_TOO_LARGE)
+    reply = await context.call(procedures.DELETE, arg, kv.KV_TOO_LARGE)
     if reply.result.code == kv.KV_TOO_LARGE:
         text = f"{reply.result.error.message}, or use kvctl del, which deletes in steps"
         raise error_for_code(kv.KV_TOO_LARGE, text)
@@ -57,5 +58,5 @@ async def compact(
     if request.revision <= context.service.engine.state_machine.compacted_revision:
         raise error_for_code(kv.KV_COMPACTED)
     arg = kv.kv_compact_args(HEADER, request.revision)
-    reply = await context.call(context.service.KV_COMPACT, arg)
+    reply = await context.call(procedures.COMPACT, arg)
     return pb.CompactionResponse(header=header(reply.header))

@@ -16,6 +16,7 @@ from kvstore.api.etcd.translation import (
     lease_id,
 )
 from kvstore.item import to_int64
+from kvstore.service import procedures
 from kvstore.service.in_process_calls import HEADER
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ async def grant(request: pb.LeaseGrantRequest, context: ApiRequestContext) -> pb
         raise ApiError(GrpcCode.INVALID_ARGUMENT, text)
     ttl_ms = max(request.TTL, _MIN_TTL) * 1000
     arg = kv.kv_lease_grant_args(HEADER, ttl_ms, lease_id(request.ID))
-    reply = await context.call(context.service.KV_LEASE_GRANT, arg)
+    reply = await context.call(procedures.LEASE_GRANT, arg)
     ok = reply.result.ok
     return pb.LeaseGrantResponse(
         header=header(reply.header), ID=to_int64(ok.lease), TTL=_seconds(ok.ttl_ms)
@@ -59,7 +60,7 @@ async def revoke(
 ) -> pb.LeaseRevokeResponse:
     """Revoke a lease, and delete its keys."""
     arg = kv.kv_lease_revoke_args(HEADER, lease_id(request.ID))
-    reply = await context.call(context.service.KV_LEASE_REVOKE, arg)
+    reply = await context.call(procedures.LEASE_REVOKE, arg)
     return pb.LeaseRevokeResponse(header=header(reply.header, reply.result.ok.commit.revision))
 
 
@@ -113,7 +114,7 @@ async def _renew(
 ) -> pb.LeaseKeepAliveResponse:
     """Renew a lease. For an unknown lease, return a TTL of 0 and no error, as etcd does."""
     arg = kv.kv_lease_keepalive_args(HEADER, lease_id(request.ID))
-    reply = await context.call(context.service.KV_LEASE_KEEPALIVE, arg, kv.KV_LEASE_UNKNOWN)
+    reply = await context.call(procedures.LEASE_KEEPALIVE, arg, kv.KV_LEASE_UNKNOWN)
     is_known = reply.result.code == kv.KV_OK
     ttl = _seconds(reply.result.ok.ttl_ms) if is_known else 0
     return pb.LeaseKeepAliveResponse(header=header(reply.header), ID=request.ID, TTL=ttl)
@@ -127,7 +128,7 @@ async def time_to_live(
     while True:
         last_key = keys[-1] if keys else b""
         arg = kv.kv_lease_ttl_args(HEADER, lease_id(request.ID), request.keys, last_key)
-        reply = await context.call(context.service.KV_LEASE_TTL, arg, kv.KV_LEASE_UNKNOWN)
+        reply = await context.call(procedures.LEASE_TTL, arg, kv.KV_LEASE_UNKNOWN)
         if reply.result.code != kv.KV_OK:
             return pb.LeaseTimeToLiveResponse(header=header(reply.header), ID=request.ID, TTL=-1)
         ok = reply.result.ok
@@ -148,7 +149,7 @@ async def leases(_: pb.LeaseLeasesRequest, context: ApiRequestContext) -> pb.Lea
     lease_ids: list[int] = []
     while True:
         arg = kv.kv_lease_list_args(HEADER, lease_ids[-1] if lease_ids else 0)
-        reply = await context.call(context.service.KV_LEASE_LIST, arg)
+        reply = await context.call(procedures.LEASE_LIST, arg)
         ok = reply.result.ok
         await context.reserve(len(ok.leases) * _ENTRY_SIZE)
         lease_ids += (lease.lease for lease in ok.leases)

@@ -28,6 +28,7 @@ from kvstore.api.etcd.translation import (
     sorts_first_keys,
 )
 from kvstore.mvcc.ranges import count_op, has_filters, merge_items, sort_items
+from kvstore.service import procedures
 from kvstore.service.in_process_calls import HEADER
 from rpcgen_py.lowlevel import SMALL_CALL
 
@@ -90,7 +91,7 @@ async def _get(
     request: pb.RangeRequest, call_header: kv.kv_request_header, context: ApiRequestContext
 ) -> pb.RangeResponse:
     arg = kv.kv_get_args(call_header, key_range(request.key, b"").key, max(request.revision, 0))
-    reply = await context.call(context.service.KV_GET, arg, kv.KV_NOT_FOUND)
+    reply = await context.call(procedures.GET, arg, kv.KV_NOT_FOUND)
     response = pb.RangeResponse()
     fill_header(response.header, reply.header)  # the reply has the revision at which it was read
     if reply.result.code == kv.KV_OK:
@@ -220,7 +221,7 @@ class _RangeReader:
     async def _call(self, op: kv.kv_range_op) -> Any:
         context = self._context
         arg = kv.kv_range_args(self._call_header, op)
-        reply = await context.call(context.service.KV_RANGE, arg, kv.KV_COMPACTED)
+        reply = await context.call(procedures.RANGE, arg, kv.KV_COMPACTED)
         if reply.result.code == kv.KV_COMPACTED:
             raise _CompactedError
         self._call_header = _SERIALIZABLE  # this node has the revision now

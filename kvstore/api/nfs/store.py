@@ -25,8 +25,9 @@ from kvstore.engine.errors import NodeError
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.keyspace import FILES_NAMESPACE
 from kvstore.mvcc.leases import leases_of_puts
+from kvstore.service import procedures
 from kvstore.service.forwarding import AUTHORISED, policy_extension
-from kvstore.service.in_process_calls import HEADER, call_procedure
+from kvstore.service.in_process_calls import HEADER, wait_for_reply
 from kvstore.service.policy import Policy
 from kvstore.service.procedures import single_key_range
 from kvstore.service.requests import AuthorisedIdentity
@@ -83,6 +84,7 @@ class InProcessCall(msgspec.Struct, eq=False):
     identity: Identity = AUTHORISED
     """By default, the volume calls on its own behalf and needs no permission."""
     size: int = 0
+    state: dict[str, Any] = msgspec.field(default_factory=dict)
     header: kv.kv_request_header = HEADER
     wait_deadline: float = 0.0
     age_ms: int = 0
@@ -244,7 +246,7 @@ class VolumeStore:
                 )
                 arg = kv.kv_txn_args(header, kv.KV_WAIT_QUORUM, op)
                 try:
-                    result = (await _call_service(self._service.KV_TXN, arg, caller)).result.ok
+                    result = await _transact(self._service, arg, caller)
                 except NodeError as error:
                     if error.code == kv.KV_SESSION_UNKNOWN:
                         self._session = session = None
@@ -293,16 +295,15 @@ def _call(key: bytes, *, is_confirmed: bool = False) -> InProcessCall:
     return InProcessCall(header=header, wait_deadline=monotonic() + _READ_TIMEOUT)
 
 
-async def _call_service(procedure: Callable[..., Any], arg: Any, caller: Caller) -> Any:
-    """Call a `KvService` procedure and return its reply. Raises `NodeError`."""
+async def _transact(service: KvService, arg: kv.kv_txn_args, caller: Caller) -> kv.kv_txn_ok:
+    """Run a transaction through the service. Raises `NodeError`."""
     # The volume has checked the policy, so the service must not check it again.
     identity = AuthorisedIdentity(*msgspec.structs.astuple(caller.identity))
     call = InProcessCall(caller.peer, caller.xid, caller.deadline, identity)
-    reply = await call_procedure(procedure, arg, call)
-    if reply.result.code != kv.KV_OK:
-        error = reply.result.error
-        raise NodeError(reply.result.code, error.message, executed=error.executed)
-    return reply
+    result = (await wait_for_reply(service.call(procedures.TXN, arg, call))).result
+    if isinstance(result, kv.kv_txn_result_default):
+        raise NodeError(result.code, result.error.message, executed=result.error.executed)
+    return result.ok
 
 
 # ---------------------------------------------------------------------- parts of transactions

@@ -28,8 +28,10 @@ async def test_address_outlasts_its_member(monkeypatch: pytest.MonkeyPatch) -> N
     async def query_member(node_id: int, *_: object) -> object:
         if not pages or node_id in node.unreachable:
             raise NotSentError("it is down")
-        ok = SimpleNamespace(properties=[kv.kv_property(STATUS_PAGE, pages.pop(0))], uptime_ms=0)
-        return SimpleNamespace(result=SimpleNamespace(code=kv.KV_OK, ok=ok))
+        ok: Any = SimpleNamespace(
+            properties=[kv.kv_property(STATUS_PAGE, pages.pop(0))], uptime_ms=0
+        )
+        return SimpleNamespace(result=kv.kv_status_result_KV_OK(ok))
 
     forwarder: Any = SimpleNamespace(query_member=query_member)
     members = MemberPages(node, forwarder)
