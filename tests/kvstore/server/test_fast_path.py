@@ -9,6 +9,7 @@ import urllib.request
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,7 +21,7 @@ from rpcgen_py.runtime._generated.rpc_msg import auth_flavor, authsys_parms
 from rpcgen_py.runtime.record_marking import RecordParser
 from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.changes import EVERYTHING, put_op, range_op
-from tests.kvstore.cluster import Cluster
+from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.service.calls import PROCEDURES, arguments, header
 from tests.ports import free_ports
 
@@ -33,7 +34,7 @@ kvd()
 """A kvd without the fast path."""
 
 STEPS = 30
-CONNECTIONS = 6
+CONNECTIONS = 12
 KEYS = [
     *(b"a/1", b"a/2", b"a/missing", b"b/1", b"b/2", b"c/1", b"a/12345", b""),
     *(b"a/" + b"l" * size for size in (700, 1200)),
@@ -53,6 +54,11 @@ USER_CREDENTIAL = auth_flavor.AUTH_SYS.to_bytes(4) + len(_BODY).to_bytes(4) + _B
 
 TYPICAL = header(deadline_ms=4899)
 """A header with a deadline, as most clients send it."""
+USUAL_HEADERS = [
+    *(TYPICAL, header(consistency=kv.KV_LEASE), header(consistency=kv.KV_SERIALIZABLE)),
+    header(consistency=kv.KV_SERIALIZABLE, max_age_ms=600_000),
+]
+"""Each node has a connection for each of these, on which most gets have that header."""
 HEADERS = [
     *(TYPICAL, header(), header(consistency=kv.KV_LEASE), header(consistency=kv.KV_SERIALIZABLE)),
     *(header(name_space=b"space"), header(hops=1), header(trace_id=b"t" * 16)),
@@ -73,7 +79,7 @@ class RandomCalls:
         choose = self.random.choice
         credential, head, key = (
             (NO_CREDENTIAL, USER_CREDENTIAL)[connection % 2],
-            TYPICAL,
+            USUAL_HEADERS[connection // 3],
             choose(KEYS),
         )
         if self.random.random() < 0.8:
@@ -217,7 +223,7 @@ def steps(calls: RandomCalls) -> Iterator[Step]:
     rng = calls.random
     for _ in range(STEPS):
         records = defaultdict[int, list[bytes]](list)
-        for _ in range(rng.randrange(1, 60)):
+        for _ in range(rng.randrange(1, 120)):
             number = rng.randrange(CONNECTIONS)
             records[number].append(calls.record(number))
         cuts = {number: rng.randrange(len(b"".join(sent))) for number, sent in records.items()}
@@ -249,6 +255,26 @@ def replies(cluster: ConnectedCluster, step: Step) -> list[dict[int, bytes]]:
     return replies_by_connection
 
 
+def check_gets_without_quorum(connected: ConnectedCluster) -> None:
+    """Check that the fast path gives no value from an expired lease, or a state too old."""
+    connected.set_policy(ALL)
+    cluster, serializable = connected.cluster, header(consistency=kv.KV_SERIALIZABLE)
+    lease = header(consistency=kv.KV_LEASE, deadline_ms=1000)
+    heads = serializable, replace(serializable, max_age_ms=900, deadline_ms=1000), lease
+    leader = cluster.nodes[cluster.leader()]
+    with ExitStack() as stack:
+        gets = [
+            partial(stack.enter_context(leader.calls()).KV_GET, arguments("KV_GET", head=head))
+            for head in heads
+        ]
+        for get in gets * 2:
+            assert get().result.code == kv.KV_NOT_FOUND
+        for follower in cluster.followers():
+            cluster.nodes[follower].kill()
+        assert within(30, lambda: gets[-1]().result.code != kv.KV_NOT_FOUND)
+        assert [get().result.code for get in gets[:-1]] == [kv.KV_NOT_FOUND, kv.KV_STALE]
+
+
 @pytest.mark.slow
 def test_fast_path_gives_the_same_replies(tmp_path: Path) -> None:
     with (
@@ -258,5 +284,6 @@ def test_fast_path_gives_the_same_replies(tmp_path: Path) -> None:
         for step in steps(RandomCalls(seed=1)):
             assert replies(fast, step) == replies(slow, step)
         assert fast.count_reads() == slow.count_reads()
-        assert fast.fast_gets() > 150  # otherwise the replies prove little
+        assert fast.fast_gets() > 400  # otherwise the replies prove little
         assert slow.fast_gets() == 0
+        check_gets_without_quorum(fast)
