@@ -36,23 +36,12 @@ def record(procedure: Procedure[..., object], arguments: object) -> bytes:
 
 
 def run_load(
-    load: Path,
-    port: int,
-    connections: int,
-    seconds: int,
-    request: Path,
-    *,
-    pin: str = "",
-    reply: Path | None = None,
+    load: Path, port: int, connections: int, seconds: int, request: Path, *, pin: str = ""
 ) -> LoadRun:
-    """Run the load generator `load` once. Raises `RuntimeError` if a call was rejected.
-
-    `reply` is a file with the expected reply of a server that uses another protocol.
-    """
+    """Run the load generator `load` once. Raises `RuntimeError` if a call was rejected."""
     arguments = ["localhost", str(port), str(connections), str(seconds), str(request)]
-    expected_reply = [] if reply is None else [str(reply)]
     process = subprocess.run(
-        [*_pin_command(pin), str(load), *arguments, str(CODE_OFFSET), *expected_reply],
+        [*_pin_command(pin), str(load), *arguments, str(CODE_OFFSET)],
         check=True,
         stdout=subprocess.PIPE,
         text=True,

@@ -117,7 +117,7 @@ def run(*, quick: bool) -> Section:
         slow_rows, slow_figures = _measure_slow_disk(directory, min(rounds, SLOW_ROUNDS))
         rows += slow_rows
         figures |= slow_figures
-        rows += [ceiling_row(directory, count, seconds) for count in CLIENTS]
+        rows += [_ceiling_row(directory, count, seconds) for count in CLIENTS]
         rows += [_bare_server_row(directory, count, seconds) for count in CLIENTS]
         figures["sync"] = _sync_ms(directory)
         rows.append(Row("fdatasync of 4 KiB", {"ours, median ms": f"{figures['sync']:.3f}"}))
@@ -207,7 +207,7 @@ def _measure_slow_disk(directory: Path, rounds: int) -> tuple[list[Row], Figures
     return rows, figures
 
 
-def ceiling_row(directory: Path, count: int, seconds: int) -> Row:
+def _ceiling_row(directory: Path, count: int, seconds: int) -> Row:
     """Measure the load generator against a server that does nothing."""
     server = [str(directory / "null_server"), str(directory / "reply")]
     load_run, _ = _load_server(server, directory, "put", count, seconds)

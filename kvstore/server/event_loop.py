@@ -1,4 +1,4 @@
-"""Setup for a node's processes: event loop, garbage collector and file descriptor limit."""
+"""Setup for a node's process: event loop, garbage collector and file descriptor limit."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ LARGE = random.Random(31).randbytes(kv.KV_VALUE_MAX)  # noqa: S311 (noise, not a
 VALUES = [b"Hello World", b"", b"\0", b"\0\xff\n binary \0", bytes(range(256)), LARGE]
 
 
-@pytest.fixture(scope="module", params=["alone", "with two workers", "on etcd"])
+@pytest.fixture(scope="module", params=["alone", "on etcd"])
 def node(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Kvd]:
     directory = tmp_path_factory.mktemp("kvd")
     with ExitStack() as stack:
@@ -38,8 +38,7 @@ def node(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReques
             etcd = EtcdCluster(directory, f"--max-request-bytes={kv.KV_REQUEST_MAX}")
             yield stack.enter_context(EtcdKvd(stack.enter_context(etcd)))
         else:
-            workers = 2 if request.param == "with two workers" else 0
-            yield stack.enter_context(Kvd(directory, f"--workers={workers}"))
+            yield stack.enter_context(Kvd(directory))
 
 
 def endpoint_of(node: Kvd, *, buffer: int = 0) -> Endpoint:

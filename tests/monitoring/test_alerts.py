@@ -44,7 +44,6 @@ def healthy() -> dict[str, str]:
             f"kvd_memory_limit_bytes{{{labels}}}": "8000000000x40",
             f"kvd_memory_free_bytes{{{labels}}}": "7000000000x40",
             f"process_start_time_seconds{{{labels}}}": "1000x40",
-            f"kvd_worker_restarts_total{{{labels}}}": "1x40",
             f"kvd_certificate_expiration_timestamp_seconds{{{labels}}}": "8000000x40",
             f'kvd_requests_total{{{labels},procedure="KV_GET",code="ok"}}': "0+300x40",
             f'kvd_requests_total{{{labels},procedure="KV_GET",code="not_found"}}': "0+300x40",
@@ -184,10 +183,6 @@ SCENARIOS: dict[str, tuple[dict[str, str], set[str]]] = {
     "another program that restarts": (
         {'process_start_time_seconds{job="other",instance="d"}': "1000+100x40"},
         set(),
-    ),
-    "workers that end": (
-        {f"kvd_worker_restarts_total{{{B}}}": "1x30 2+1x9"},
-        {"KvdWorkerRestarts"},
     ),
 }
 

@@ -55,7 +55,7 @@ def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredClu
     if not shutil.which("prometheus"):
         pytest.skip("needs prometheus")
     directory = tmp_path_factory.mktemp("prometheus")
-    cluster = Cluster(directory, "--workers=1")
+    cluster = Cluster(directory)
     *ports, prometheus_port = free_ports(4)
     for node, port in zip(cluster.nodes.values(), ports, strict=True):
         node.options = (*node.options, f"--http-port={port}")

@@ -1,5 +1,5 @@
 /*
- * load HOST PORT CONNECTIONS SECONDS REQUEST CODE_OFFSET [REPLY]
+ * load HOST PORT CONNECTIONS SECONDS REQUEST CODE_OFFSET
  *
  * Sends the ONC RPC calls in the file REQUEST over each connection, one at a time and in turn, and
  * reads the replies. Each call is a record with its mark, and gets a new xid. The connections begin
@@ -12,9 +12,6 @@
  *
  * A call counts as rejected unless RPC accepted it and the four bytes at CODE_OFFSET of the reply,
  * counted from the record's mark, are zero. A broken connection ends the run with exit code 1.
- *
- * REPLY is for servers with another protocol. The content of REQUEST is then sent unchanged, and
- * each reply must be equal to the content of REPLY.
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -61,8 +58,6 @@ static struct connection *connections;
 static int connection_count;
 static uint64_t sequence;
 static size_t code_offset;
-static unsigned char *expected;
-static size_t expected_length;
 static uint32_t latencies[MAX_LATENCY_US / STEP_US + 1];
 
 static uint64_t now_us(void)
@@ -89,18 +84,15 @@ static unsigned char *read_file(const char *path, size_t *length)
     return bytes;
 }
 
-/* Reads one request for each call, or the whole file as one request for another protocol. */
-static void read_requests(const char *path, int are_calls)
+/* Reads one request for each call. */
+static void read_requests(const char *path)
 {
     size_t left, length;
     unsigned char *bytes = read_file(path, &left);
     while (left > 0 && request_count < REQUESTS_MAX) {
         uint32_t mark;
-        length = left;
-        if (are_calls) {
-            memcpy(&mark, bytes, 4);
-            length = 4 + (ntohl(mark) & 0x7fffffff);
-        }
+        memcpy(&mark, bytes, 4);
+        length = 4 + (ntohl(mark) & 0x7fffffff);
         requests[request_count++] = (struct request){ bytes, length };
         bytes += length;
         left -= length;
@@ -147,11 +139,9 @@ static void send_request(struct connection *c)
     static const unsigned char none[8];
     uint32_t xid = htonl(++c->xid);
     const struct request *request = &requests[c->next++ % request_count];
-    if (expected == NULL) {
-        memcpy(request->bytes + 4, &xid, 4);
-        if (memcmp(request->bytes + SESSION, none, 8) != 0)
-            number_change(c, request->bytes);
-    }
+    memcpy(request->bytes + 4, &xid, 4);
+    if (memcmp(request->bytes + SESSION, none, 8) != 0)
+        number_change(c, request->bytes);
     c->sent_at = now_us();
     if (send(c->socket, request->bytes, request->length, 0) != (ssize_t)request->length)
         fail("send");
@@ -166,8 +156,6 @@ static int receive(struct connection *c)
     if (count <= 0)
         fail("recv");
     c->received += count;
-    if (expected != NULL)
-        return c->received >= expected_length;
     if (c->received < 4)
         return 0;
     memcpy(&mark, c->reply, 4);
@@ -182,8 +170,6 @@ static int receive(struct connection *c)
 static int is_rejected(const struct connection *c)
 {
     uint32_t accepted, code, xid;
-    if (expected != NULL)
-        return c->received != expected_length || memcmp(c->reply, expected, expected_length) != 0;
     memcpy(&xid, c->reply + 4, 4);
     memcpy(&accepted, c->reply + 24, 4);
     if (c->received < code_offset + 4)
@@ -203,8 +189,8 @@ static uint64_t percentile(uint64_t replies, double share)
 
 int main(int argc, char **argv)
 {
-    if (argc != 7 && argc != 8) {
-        fprintf(stderr, "usage: load HOST PORT CONNECTIONS SECONDS REQUEST CODE_OFFSET [REPLY]\n");
+    if (argc != 7) {
+        fprintf(stderr, "usage: load HOST PORT CONNECTIONS SECONDS REQUEST CODE_OFFSET\n");
         return 2;
     }
     int count = atoi(argv[3]), poll = epoll_create1(0);
@@ -212,10 +198,8 @@ int main(int argc, char **argv)
     struct epoll_event events[256];
     connection_count = count;
     connections = calloc(count, sizeof *connections);
-    read_requests(argv[5], argc == 7);
+    read_requests(argv[5]);
     code_offset = atoi(argv[6]);
-    if (argc == 8)
-        expected = read_file(argv[7], &expected_length);
     for (int i = 0; i < count; i++) {
         struct epoll_event event = { .events = EPOLLIN, .data.ptr = &connections[i] };
         connections[i].socket = connect_to(argv[1], argv[2]);

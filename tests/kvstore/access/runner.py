@@ -191,7 +191,7 @@ class AccessRun:
         if caller.protocol == "rpc":
             client, consistency = self._rpc_clients[caller], kv.KV_LINEARIZABLE
             if request.procedure == "KV_GET":
-                # The first gets open the fast path, or make the key hot for the workers.
+                # The first gets open the fast path.
                 consistency = self._random.choice((kv.KV_LINEARIZABLE, kv.KV_SERIALIZABLE))
                 for key in (requests.key(), request.fields["key"], request.fields["key"]):
                     client.ask(Request("KV_GET", {"key": key}), namespace, consistency)

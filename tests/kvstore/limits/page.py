@@ -34,6 +34,6 @@ def documented(name: str) -> tuple[int, ...]:
     return numbers_in(ROWS.get(name) or ROWS[f"`{name}`"])
 
 
-_, *_RPC_FILES, _HTTP_FILES = numbers_in(re.findall(r"(?s)For 4,096 .*? more\.", SECTION)[0])
-FILES, FILES_WITH_WORKERS = (files + _HTTP_FILES for files in _RPC_FILES)  # with --http-port
-"""The numbers of open files that a node needs."""
+_, _RPC_FILES, _HTTP_FILES = numbers_in(re.findall(r"(?s)For 4,096 .*? more\.", SECTION)[0])
+FILES = _RPC_FILES + _HTTP_FILES  # with --http-port
+"""The number of open files that a node needs."""

@@ -20,7 +20,7 @@ from tests.kvstore.limits.crowd import (
     closed_among,
     long_poll,
 )
-from tests.kvstore.limits.page import FILES, FILES_WITH_WORKERS, documented
+from tests.kvstore.limits.page import FILES, documented
 
 pytestmark = pytest.mark.slow
 
@@ -28,11 +28,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.needs("many files")
-@pytest.mark.parametrize(("workers", "files"), [(0, FILES), (1, FILES_WITH_WORKERS)])
-def test_new_connection_replaces_the_idlest(
-    tmp_path: Path, connect: Connect, workers: int, files: int
-) -> None:
-    node = LimitedNode(tmp_path / "node", f"--workers={workers}")
+def test_new_connection_replaces_the_idlest(tmp_path: Path, connect: Connect) -> None:
+    node = LimitedNode(tmp_path / "node")
     node.program = [
         "sh",
         "-c",
@@ -43,7 +40,7 @@ def test_new_connection_replaces_the_idlest(
     ]
     with node.launched():
         node.wait_until_ready()
-        assert resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)[0] == files
+        assert resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)[0] == FILES
         crowd: list[RawClient] = []
         while len(crowd) < MAX_CONNECTIONS:
             batch = [connect(node) for _ in range(64)]

@@ -20,8 +20,7 @@ from kvstore.cli.main import PROGRAM
 from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import InvalidRequestError, PermissionDeniedError
 from kvstore.service.accounts import hash_password
-from tests.certificates import authority
-from tests.kvstore.cluster import Cluster, Kvd, kvctl, started, tls_flags, within
+from tests.kvstore.cluster import Cluster, Kvd, kvctl, started
 from tests.network_namespaces import command, first_line
 
 LOGIN: dict[str, Any] = {"user": "app", "password": "a:secret", "timeout": 60}
@@ -221,21 +220,6 @@ def test_password_is_not_sent_without_tls(tls: Any) -> None:
     _, _, settings = parse_store_arguments("localhost:9001", tls=tls, **LOGIN)
     with pytest.raises(InvalidRequestError, match="a password needs TLS"):
         settings.for_node("192.0.2.1:9001", seconds=1)  # a node has named it as the leader
-
-
-@pytest.mark.slow
-def test_login_passes_through_a_worker(tmp_path: Path) -> None:
-    tls = authority().client
-    with Kvd(tmp_path, "--workers=1", *tls_flags(authority().server)) as node:
-        node.tls = tls
-        with kvstore.connect(node.server, tls=tls, **LOGIN) as store:
-            for salt in (0, 1):
-                node.set_policy(policy(salt=salt) + PUBLIC_STATUS)
-                store.put("app/a", "1")
-                assert store.get("app/a", consistency="serializable") is not None
-            with pytest.raises(PermissionDeniedError, match="does not let app from"):
-                store.get("other", consistency="serializable")
-            assert within(60, lambda: node.counters()["worker_forwarded"])
 
 
 @pytest.mark.slow

@@ -109,29 +109,22 @@ def untrusted_authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("stranger"), "Other Authority")
 
 
-@pytest.mark.parametrize("workers", [0, 2])
 def test_client_certificate_is_required(
-    tmp_path: Path, certificates: TlsOptions, untrusted_authority: Authority, workers: int
+    tmp_path: Path, certificates: TlsOptions, untrusted_authority: Authority
 ) -> None:
-    node = Kvd(tmp_path / "node", *tls_flags(certificates), f"--workers={workers}")
+    node = Kvd(tmp_path / "node", *tls_flags(certificates))
     node.tls = authority().client
     with node:
         with kvstore.connect(node.server, tls=node.tls, timeout=60) as store:
             store.put("k", "v")
-
-            def is_hot() -> bool:
-                assert store.get("k", consistency="lease").value == b"v"
-                return not workers or node.counters()["worker_hits"] > 0
-
-            assert within(60, is_hot)
-        node.ctl("hash")  # an operator command, which workers never handle
+            assert store.get("k", consistency="lease").value == b"v"
+        node.ctl("hash")  # an operator command
         address = f"tcp://{node.server}"
-        for program in (kv.KV_V1, None):  # TLS starts in a worker, or in the node itself
-            for _ in range(1 + workers):
-                with connect(address, tls=node.tls, program=program) as connection:
-                    status = Calls(kv.KV_V1, connection).KV_STATUS(arguments("KV_STATUS"))
-                    assert status.result.code == kv.KV_OK
-                    assert Calls(admin.ADMIN_V1, connection).ADMIN_CHALLENGE().node_id == 1
+        for program in (kv.KV_V1, None):
+            with connect(address, tls=node.tls, program=program) as connection:
+                status = Calls(kv.KV_V1, connection).KV_STATUS(arguments("KV_STATUS"))
+                assert status.result.code == kv.KV_OK
+                assert Calls(admin.ADMIN_V1, connection).ADMIN_CHALLENGE().node_id == 1
         for tls, kind, message in (
             (None, PermissionDeniedError, "use TLS"),
             (
@@ -166,7 +159,7 @@ def test_client_certificate_is_required(
 
 
 def test_writes_continue_during_restart(tmp_path: Path, certificates: TlsOptions) -> None:
-    cluster = Cluster(tmp_path, *tls_flags(certificates), "--workers=1")
+    cluster = Cluster(tmp_path, *tls_flags(certificates))
     for node in cluster.nodes.values():
         node.tls = authority().client
     with cluster, kvstore.connect(cluster.servers, tls=authority().client, timeout=60) as store:
@@ -188,11 +181,10 @@ def test_exposed_node_with_certificates_does_not_warn(
         pass  # leaving the block fails if the node has logged a warning
 
 
-@pytest.mark.parametrize("workers", [0, 2])
 def test_certificates_are_reloaded(
-    tmp_path: Path, certificates: TlsOptions, untrusted_authority: Authority, workers: int
+    tmp_path: Path, certificates: TlsOptions, untrusted_authority: Authority
 ) -> None:
-    node = Kvd(tmp_path / "node", *tls_flags(certificates), f"--workers={workers}")
+    node = Kvd(tmp_path / "node", *tls_flags(certificates))
     node.tls = authority().client
     with node, kvstore.connect(node.server, tls=node.tls) as before:
         before.put("k", "v")
@@ -233,7 +225,7 @@ def test_certificate_expiration_is_reported(tmp_path: Path, certificates: TlsOpt
 
 
 def test_tls_is_enabled_without_downtime(tmp_path: Path, certificates: TlsOptions) -> None:
-    cluster = Cluster(tmp_path, "--workers=1")
+    cluster = Cluster(tmp_path)
     before = {node: node.options for node in cluster.nodes.values()}
 
     def restart_each(store: kvstore.Store, *options: str) -> None:
@@ -317,8 +309,7 @@ def test_failed_promotion_names_certificate(tmp_path: Path) -> None:
             operator.promote_member(2)
 
 
-@pytest.mark.parametrize("workers", [0, 2])
-def test_policy_for_certificates(tmp_path: Path, certificates: TlsOptions, workers: int) -> None:
+def test_policy_for_certificates(tmp_path: Path, certificates: TlsOptions) -> None:
     policy = tmp_path / "policy.toml"
     policy.write_text(
         """[[allow]]
@@ -328,26 +319,20 @@ certificates = ["CN=alice,O=Example"]
     )
     bob = authority().issue("bob", "/O=Example/CN=bob")
     options = (*tls_flags(certificates), "--tls-anonymous", f"--initial-policy={policy}")
-    node = Kvd(tmp_path / "node", *options, f"--workers={workers}")
+    node = Kvd(tmp_path / "node", *options)
     node.tls = authority().client
     with node, kvstore.connect(node.server, tls=node.tls, exactly_once=False) as alice:
         alice.put("k", "v")
-
-        def is_hot() -> bool:
-            assert alice.get("k", consistency="lease").value == b"v"
-            return not workers or node.counters()["worker_hits"] > 0
-
-        assert within(60, is_hot)
+        assert alice.get("k", consistency="lease").value == b"v"
         for tls, caller in (
             (bob, "CN=bob,O=Example"),
             (TlsOptions(ca=certificates.ca), "a caller without a name"),
         ):
-            for _ in range(1 + workers):
-                with (
-                    kvstore.connect(node.server, tls=tls) as store,
-                    pytest.raises(PermissionDeniedError, match=caller),
-                ):
-                    store.get("k", consistency="lease")
+            with (
+                kvstore.connect(node.server, tls=tls) as store,
+                pytest.raises(PermissionDeniedError, match=caller),
+            ):
+                store.get("k", consistency="lease")
 
 
 @pytest.fixture
@@ -361,15 +346,13 @@ def options(realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tu
     return f"--keytab={realm.directory}/keytab", f"--initial-policy={policy}"
 
 
-@pytest.mark.parametrize("workers", [0, 2])
 def test_kerberos_ticket_identifies_caller(
-    tmp_path: Path, realm: Realm, options: tuple[str, ...], workers: int
+    tmp_path: Path, realm: Realm, options: tuple[str, ...]
 ) -> None:
-    with Kvd(tmp_path / "node", *options, f"--workers={workers}") as node:
-        for _ in range(4):  # any process may accept the connection
-            with kvstore.connect(node.server, auth="kerberos") as store:
-                store.put("k", "v")
-                assert store.get("k", consistency="lease").value == b"v"
+    with Kvd(tmp_path / "node", *options) as node:
+        with kvstore.connect(node.server, auth="kerberos") as store:
+            store.put("k", "v")
+            assert store.get("k", consistency="lease").value == b"v"
         assert node.ctl("--auth=kerberos", "get", "k") == b"v\n"
         result = kvctl("get", "k", server=node.server)
         assert result.returncode == ExitCode.DENIED

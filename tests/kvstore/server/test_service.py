@@ -63,14 +63,13 @@ def test_service_runs_as_another_user(tmp_path: Path) -> None:
     state = tmp_path / "sunrpc-kv"
     state.mkdir()
     os.chown(state, UID, UID)  # systemd does this for StateDirectory
-    (options := tmp_path / "kvd.options").write_text(f"--port={port}\n--workers=1\n--no-rpcbind\n")
+    (options := tmp_path / "kvd.options").write_text(f"--port={port}\n--no-rpcbind\n")
     text = (SYSTEMD_FILES / "kvd.service").read_text()
     settings = dict(re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE))
     assert settings["ExecStart"] == "/opt/sunrpc-kv/bin/kvd @/etc/sunrpc-kv/%N.options"
     line = (command("kvd"), f"@{options}")
     name, _, value = settings["Environment"].partition("=")
     assert f"{value}/{state.name}" == "/var/lib/sunrpc-kv"
-    assert settings["KillMode"] == "mixed"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"\0sunrpc-kv-test-{port}")
         manager.settimeout(READY_WITHIN)
@@ -99,7 +98,7 @@ def test_unit_allows_system_calls_of_node(tmp_path: Path) -> None:
         pytest.skip("needs strace, and systemd-analyze (systemd)")
     (port,) = free_ports(1)
     trace = tmp_path / "trace"
-    words = ("strace", "-f", "-qq", "-o", trace, command("kvd"), "--no-rpcbind", "--workers=1")
+    words = ("strace", "-f", "-qq", "-o", trace, command("kvd"), "--no-rpcbind")
     with started(*words, f"--port={port}", f"--data-dir={tmp_path / 'node'}") as strace:
         assert strace.stdout is not None
         while "ready at" not in (line := strace.stdout.readline()):
