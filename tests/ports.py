@@ -5,6 +5,8 @@ from __future__ import annotations
 import itertools
 import os
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from tests.machine import has
 
@@ -57,3 +59,18 @@ def _is_free(port: int) -> bool:
             except OSError:
                 return False
     return True
+
+
+@contextmanager
+def unconnectable_address() -> Iterator[str]:
+    """Yield an address that never accepts connections, because the listen backlog is full."""
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        listener.listen(0)
+        clients = [socket.socket() for _ in range(3)]
+        for client in clients:
+            client.setblocking(False)
+            client.connect_ex(listener.getsockname())
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+        for client in clients:
+            client.close()

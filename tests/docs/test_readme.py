@@ -10,29 +10,18 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import (
+    PARTS_WITHOUT_TOOLS,
     PROJECT,
     README,
     Terminal,
-    on_free_ports,
+    follow_readme,
     run,
-    script_steps,
     section,
 )
 from tests.kvstore.cluster import TRANSCRIPT
 from tests.network_namespaces import PrivateHost
 
 pytestmark = pytest.mark.core
-
-PARTS_WITHOUT_TOOLS = ("## A local cluster", "## RPC from Python", "## IPC")
-"""The README's sections that need only Python. The tests of C and containers run the others."""
-
-
-def follow_readme(terminal: Terminal, text: str) -> None:
-    """Run the commands of a part of the README, and give its server time to start."""
-    for step in script_steps(on_free_ports(text, 4045)):
-        terminal.follow(step)
-        if step.command.endswith("> log &"):
-            terminal.type("until [ -s log ]; do sleep 0.05; done")
 
 
 @pytest.mark.parametrize("heading", PARTS_WITHOUT_TOOLS)

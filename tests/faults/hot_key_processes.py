@@ -6,11 +6,15 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
+from kvstore.hotcache.layout import cache_key_prefix
+from kvstore.hotcache.reader import SegmentReader
+from kvstore.hotcache.segments import open_reader
 from tests.faults.sampled_gets import UNBOUNDED, GetSample, from_file
-from tests.kvstore.cluster import ENVIRONMENT, ROOT
+from tests.kvstore.cluster import ENVIRONMENT, ROOT, Cluster
 from tests.linearizability.checker import Call, Read, Swap, Write
 
 TIMEOUT = 60.0
@@ -122,3 +126,17 @@ class LocalReaders:
                     )
                 )
         return calls
+
+
+PREFIX = cache_key_prefix(b"")
+"""The prefix that keys of the default namespace have in shared memory."""
+
+
+@contextmanager
+def open_segment(cluster: Cluster, node: int) -> Iterator[SegmentReader]:
+    """Yield a reader of a node's shared memory."""
+    reader = open_reader(cluster.nodes[node].properties()["cache_segment"])
+    try:
+        yield reader
+    finally:
+        reader.close()

@@ -11,9 +11,8 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from tests.faults.clients import ForegroundWriter
-from tests.faults.hot_key_processes import LocalReaders
+from tests.faults.hot_key_processes import PREFIX, LocalReaders, open_segment
 from tests.faults.sampled_gets import NEWEST, UNBOUNDED, GetSample
-from tests.faults.test_local_readers import PREFIX, open_segment
 from tests.kvstore.cluster import Cluster, kvctl, within
 from tests.linearizability.checker import Call, Read
 from tests.operation_counts import operation_counts

@@ -3,35 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import pytest
 
 import kvstore
 from kvstore.hotcache.interfaces import SegmentError
-from kvstore.hotcache.layout import cache_key_prefix
 from kvstore.hotcache.reader import SegmentReader
 from kvstore.hotcache.segments import open_reader
+from tests.faults.hot_key_processes import PREFIX, open_segment
 from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.hotcache.real_segments import Host
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
 TIMEOUT = 60.0
-PREFIX = cache_key_prefix(b"")
-"""The prefix that keys of the default namespace have in shared memory."""
 MS = 1_000_000
-
-
-@contextmanager
-def open_segment(cluster: Cluster, node: int) -> Iterator[SegmentReader]:
-    """Yield a reader of a node's shared memory."""
-    reader = open_reader(cluster.nodes[node].properties()["cache_segment"])
-    try:
-        yield reader
-    finally:
-        reader.close()
 
 
 def wait_until_shared(

@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.storage.preallocator import SPARE_NAME
 from tests.kvstore.cluster import BUSY_WARNINGS, READY_WITHIN
-from tests.kvstore.test_kvd import RegisteredKvd
+from tests.kvstore.registered_kvd import RegisteredKvd
 from tests.network_namespaces import PrivateHost, command, first_line
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]

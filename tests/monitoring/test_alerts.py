@@ -18,9 +18,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-MONITORING = Path(__file__).parents[2] / "deploy/monitoring"
-PAGE = Path(__file__).parents[2] / "docs/operations/monitoring.md"
-RULES = MONITORING / "alerts.yml"
+from tests.monitoring.files import PAGE, RULES
+
 ALERTS = re.findall(r"- alert: (\w+)", RULES.read_text())
 
 FAST, SLOW = "0.01", "2.5"

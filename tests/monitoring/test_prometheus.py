@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import pytest
 
 from tests.kvstore.cluster import READY_WITHIN, Cluster, fetch, kvctl, started, within
-from tests.monitoring.test_alerts import MONITORING, PAGE, RULES
+from tests.monitoring.files import MONITORING, PAGE, RULES
 from tests.ports import free_ports
 
 METRIC = re.compile(r"\b(?:kvd|process)_\w+")

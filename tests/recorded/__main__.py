@@ -9,7 +9,7 @@ from __future__ import annotations
 import shutil
 import sys
 
-from tests.recorded import cluster, messages, test_ipc_files, test_module, test_state, test_storage
+from tests.recorded import cluster, ipc_files, messages, module, state, storage
 from tests.recorded.versions import HERE, PROJECT, THIS_VERSION
 
 CHANGELOG = PROJECT / "CHANGELOG.md"
@@ -25,7 +25,7 @@ def main() -> None:
         )
     directory = HERE / THIS_VERSION
     shutil.rmtree(directory, ignore_errors=True)
-    for part in (messages, test_storage, test_state, test_ipc_files, test_module, cluster):
+    for part in (messages, storage, state, ipc_files, module, cluster):
         part.write_files(directory)
 
 

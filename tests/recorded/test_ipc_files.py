@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from ipc_suite import MappedDatabase, RecordFile
+from tests.recorded.ipc_files import CONTENT
 from tests.recorded.versions import for_each_version
 
 pytestmark = pytest.mark.core
 
 KINDS = {"records": RecordFile, "database": MappedDatabase}
-CONTENT = {b"colour": b"blue", bytes(range(8)): bytes(range(16)), b"empty": b""}
 
 
 @for_each_version
@@ -26,18 +26,3 @@ def test_recorded_file_is_readable(files: Path, tmp_path: Path, name: str) -> No
         file["new"] = b"x"
     with KINDS[name](path) as file:
         assert dict(file.items()) == CONTENT | {b"colour": b"green", b"new": b"x"}
-
-
-def write_files(directory: Path) -> None:
-    ipc = directory / "ipc"
-    ipc.mkdir()
-    with (
-        RecordFile(ipc / "records", records=1, size=32) as records,
-        MappedDatabase(ipc / "database", size=1) as database,
-    ):
-        for file in (records, database):
-            file["removed"] = "x"
-            for key, value in CONTENT.items():
-                file[key] = b"replaced"
-                file[key] = value
-            del file["removed"]

@@ -12,12 +12,11 @@ import pytest
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import generate
 from rpcgen_py.runtime.interpreter.codec import encode
 from rpcgen_py.testing import connect_async_to, connect_to
 from tests.interop.torture import boundary_values
 from tests.properties.generated_values import GeneratedValues
-from tests.recorded.versions import HERE, VERSIONS
+from tests.recorded.versions import VERSIONS
 from tests.rpcgen_py.compiler.compiling import import_modules
 
 pytestmark = pytest.mark.core
@@ -70,11 +69,3 @@ def test_recorded_module_serves_calls(library: Any) -> None:
             return await client.FIND("Ulysses", 1922)
 
     assert asyncio.run(find()) == place
-
-
-def write_files(directory: Path) -> None:
-    module = directory / "_generated"
-    module.mkdir()
-    source = shutil.copy(HERE / "library.x", module)
-    unit = load([Path(source)], open_enums=True)
-    (module / "library.py").write_text(generate(unit, "library"))

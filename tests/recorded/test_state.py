@@ -8,7 +8,6 @@ import pytest
 
 from kvstore.mvcc.state_machine import StateMachine
 from tests.kvstore.mvcc.state_machines import content
-from tests.kvstore.mvcc.test_snapshots import full_state_machine
 from tests.recorded.versions import for_each_version
 
 pytestmark = pytest.mark.core
@@ -18,7 +17,3 @@ pytestmark = pytest.mark.core
 def test_recorded_state_is_restored(files: Path) -> None:
     data = bytes.fromhex((files / "state.txt").read_text())
     assert content(StateMachine.restore([data])) == data
-
-
-def write_files(directory: Path) -> None:
-    (directory / "state.txt").write_text(f"{content(full_state_machine()).hex()}\n")

@@ -27,7 +27,7 @@ from kvstore.client.leases import LeaseKeeper
 from kvstore.client.registration import ServiceRegistration
 from kvstore.server.rpc_server import MAX_BYTES
 from tests.kvstore.changes import EVERYTHING
-from tests.kvstore.client.test_call_runner import TIMEOUT, FakeDriver, get, keepalive, put, run_call
+from tests.kvstore.client.fake_driver import TIMEOUT, FakeDriver, get, keepalive, put, run_call
 
 CROWD = 400
 

@@ -16,8 +16,8 @@ from kvstore.client.leases import LeaseKeeper
 from kvstore.errors import StoreClosedError
 from tests.breakpoints import run_with_breakpoint
 from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.client.interruptions import CODE, IS_SOAK
 from tests.kvstore.client.shared_keys import SharedKeys
-from tests.kvstore.client.test_interruptions import CODE, IS_SOAK
 from tests.rpcgen_py.runtime.transport.harness import in_thread, wait_until
 
 Operation = Callable[[kvstore.Store], object]

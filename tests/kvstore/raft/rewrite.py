@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from tests.kvstore.raft.datadriven import read
-from tests.kvstore.raft.test_transcripts import runner_of
+from tests.kvstore.raft.transcripts import runner_of
 
 
 def rewrite(file: Path) -> str:

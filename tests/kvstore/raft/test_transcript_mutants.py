@@ -14,7 +14,7 @@ import pytest
 from kvstore._generated import raft
 from kvstore.raft import replication
 from kvstore.raft.state import Role
-from tests.kvstore.raft.test_transcripts import play
+from tests.kvstore.raft.transcripts import play
 from tests.simulation.mutants import Mutation, elect_by_incoming_half, replaces
 
 pytestmark = pytest.mark.core

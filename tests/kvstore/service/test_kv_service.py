@@ -14,27 +14,13 @@ from rpcgen_py.runtime.errors import GarbageArgumentsError
 from rpcgen_py.runtime.transport.client import connect
 from tests.kvstore.changes import delete_op, prefix, put_op, range_op, txn_op
 from tests.kvstore.cluster import Kvd
-from tests.kvstore.service.calls import PROCEDURES, ZERO_HEADER, Calls, arguments, header
+from tests.kvstore.service.calls import PROCEDURES, ZERO_HEADER, Calls, arguments, header, put
 
 
 @pytest.fixture(scope="module")
 def client(kvd: Kvd) -> Iterator[Calls]:
     with connect(f"tcp://{kvd.server}") as connection:
         yield Calls(kv.KV_V1, connection)
-
-
-def put(
-    client: Calls,
-    key: bytes,
-    value: bytes = b"value",
-    *,
-    flags: int = 0,
-    lease: int = 0,
-    wait: int = 0,
-    **fields: Any,
-) -> kv.kv_put_reply:
-    operation = put_op(key, value, lease=lease, flags=flags)
-    return client.KV_PUT(kv.kv_put_args(header=header(**fields), wait=wait, put=operation))
 
 
 def get(client: Calls, key: bytes, *, revision: int = 0, **fields: Any) -> kv.kv_get_reply:

@@ -15,8 +15,8 @@ from kvstore.service.kv_service import KvService
 from kvstore.service.policy import Policy
 from rpcgen_py.runtime.context import Identity, Peer, ProcessCredentials
 from rpcgen_py.runtime.server_call import Call, ServerConnection
+from tests.kvstore.service.accounts import ACCOUNTS
 from tests.kvstore.service.fake_node import FakeNode
-from tests.kvstore.service.test_accounts import ACCOUNTS
 
 pytestmark = pytest.mark.core
 

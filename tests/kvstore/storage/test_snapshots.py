@@ -30,12 +30,9 @@ from kvstore.storage.snapshots import (
     snapshot_name,
 )
 from kvstore.storage.vfs import OsVfs
-from tests.kvstore import records
 from tests.kvstore.storage.faulty_disk import Crash, Fault, FaultyDisk, fail_at_each_call
 from tests.kvstore.storage.reference_log import OWNER
-
-DIRECTORY = Path("/data/snapshots")
-MEMBERS = records.members(1, 2, 3, learners=(4,))
+from tests.kvstore.storage.snapshot_stores import DIRECTORY, MEMBERS, open_store
 
 Content = tuple[raft.snapshot_metadata, tuple[bytes, ...]] | None
 
@@ -43,10 +40,6 @@ Content = tuple[raft.snapshot_metadata, tuple[bytes, ...]] | None
 def point_at(index: int, term: int = 7) -> raft.snapshot_metadata:
     """Return a snapshot's metadata: its position in the log, and the members."""
     return raft.snapshot_metadata(index, term, MEMBERS)
-
-
-def open_store(disk: FaultyDisk | OsVfs, directory: Path = DIRECTORY) -> SnapshotStore:
-    return SnapshotStore(disk, directory, OWNER)
 
 
 def read_newest(store: SnapshotStore) -> Content:

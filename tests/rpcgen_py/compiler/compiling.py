@@ -150,11 +150,9 @@ def documented_rows() -> list[str]:
     return rows
 
 
-def covers_mapping_rows(*names: str) -> Callable[[Test], Test]:
-    """Mark a test as the one that covers these rows of docs/rpc/mapping.md."""
+def covers_mapping_rows(*_rows: str) -> Callable[[Test], Test]:
+    """Mark a test as the one that covers these rows of docs/rpc/mapping.md.
 
-    def mark(test: Test) -> Test:
-        test.rows = names  # type: ignore[attr-defined]  # an attribute of a function
-        return test
-
-    return mark
+    `test_every_documented_row_has_a_test` reads the marks from the source.
+    """
+    return lambda test: test

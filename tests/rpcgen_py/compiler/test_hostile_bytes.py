@@ -15,8 +15,7 @@ from rpcgen_py.runtime.errors import IncompleteDataError, XdrError
 from rpcgen_py.runtime.interpreter.codec import decode_at, encode
 from rpcgen_py.runtime.interpreter.explain import described_types, plain_value
 from tests.rpcgen_py.compiler.compiling import import_modules, new_package, write_package
-from tests.rpcgen_py.compiler.test_mapping_lists import LISTS
-from tests.rpcgen_py.compiler.test_mapping_types import SOURCE as TYPES
+from tests.rpcgen_py.compiler.mapping_sources import LISTS, TYPES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

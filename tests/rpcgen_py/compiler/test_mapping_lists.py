@@ -17,6 +17,7 @@ import pytest
 from rpcgen_py import linked_list, nodes
 from rpcgen_py.runtime.errors import XdrError
 from tests.rpcgen_py.compiler.compiling import covers_mapping_rows
+from tests.rpcgen_py.compiler.mapping_sources import LISTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,19 +26,6 @@ if TYPE_CHECKING:
     from tests.rpcgen_py.conftest import CompileText
 
 pytestmark = pytest.mark.core
-
-LISTS = """
-struct plain { int value; plain *next; };
-struct named { string name<>; bool last; named *next; };
-typedef struct linked *chain;
-struct linked { unsigned hyper id; opaque key<4>; chain rest; };
-struct directory { chain entries; bool eof; };
-struct tree { int id; tree children<>; };
-struct family { int id; family *children; family *next; };
-union maze switch (bool wall) { case TRUE: void; case FALSE: maze *inside; };
-typedef opaque nothing[0];
-typedef nothing nothings<>;
-"""
 
 
 @pytest.fixture(scope="module")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -16,10 +17,9 @@ from tests.rpcgen_py.compiler.compiling import (
     new_package,
     write_package,
 )
+from tests.rpcgen_py.compiler.mapping_sources import CIRCULAR_INCLUDES
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from tests.rpcgen_py.conftest import CompileText
 
 pytestmark = pytest.mark.core
@@ -110,28 +110,6 @@ def test_struct_with_user_class(tmp_path: Path) -> None:
             line.line([shapes.Point(1, "b")], None).to_xdr()
         with pytest.raises(TypeError, match=r"shapes\.Point must have these fields .*: y, x$"):
             import_module(f"{directory.name}.wrong")
-
-
-CIRCULAR_INCLUDES = {
-    "left.x": """
-        %#include "right.h"
-        enum side { LEFT = 1, RIGHT = 2 };
-        struct lnode { int n; rnode *other; };
-        struct luse { rside s; rnode r; };
-        union lu switch (rside which) { case UP: rnode r; default: void; };
-        typedef rnode lalias;
-        typedef lalias lmany<3>;
-        program LP { version LV { rnode SWAP(lnode, rside) = 1; lalias SAME(lalias) = 2; } = 1; }
-            = 0x20000001;
-    """,
-    "right.x": """
-        %#include "left.h"
-        enum rside { UP = 1, DOWN = 2 };
-        struct rnode { string s<>; lnode *other; };
-        struct ruse { side s; lnode l; lalias a; lmany m; };
-        typedef lnode ralias;
-    """,
-}
 
 
 @pytest.mark.parametrize("first", ["left", "right"])
@@ -262,10 +240,14 @@ def test_name_after_definition_is_ignored(compile_text: CompileText) -> None:
     assert not hasattr(module, "reply")
 
 
-TESTS = ["c_headers", "mapping_lists", "mapping_modules", "mapping_programs", "mapping_types"]
-
-
 def test_every_documented_row_has_a_test() -> None:
-    modules = [import_module(f"tests.rpcgen_py.compiler.test_{name}") for name in TESTS]
-    tests = [test for module in modules for test in vars(module).values()]
-    assert set(documented_rows()) == {row for test in tests for row in getattr(test, "rows", ())}
+    texts = [path.read_text() for path in Path(__file__).parent.glob("test_*.py")]
+    rows = {
+        ast.literal_eval(row)
+        for text in texts
+        if "@covers_mapping_rows" in text
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "covers_mapping_rows"
+        for row in node.args
+    }
+    assert set(documented_rows()) == rows

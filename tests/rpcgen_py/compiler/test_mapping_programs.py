@@ -13,6 +13,7 @@ from rpcgen_py.runtime.errors import ProcedureUnavailableError, XdrError
 from rpcgen_py.runtime.program import Procedure, Program, Version
 from rpcgen_py.runtime.server_core import ServerCore
 from tests.rpcgen_py.compiler.compiling import covers_mapping_rows
+from tests.rpcgen_py.compiler.mapping_sources import AWKWARD, PROGRAMS
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -126,13 +127,6 @@ def test_equal_names_of_different_kinds(compile_text: CompileText) -> None:
     assert module.pack_u(module.u_A_(5)) == bytes((0, 0, 0, 1, 0, 0, 0, 5))
 
 
-AWKWARD = [
-    "_", "at", "data", "depth", "end", "limit", "offset", "out", "value", "self_", "flag", "nodes",
-    "words", "len", "list", "range", "tuple", "dict", "max", "isinstance", "property", "typing",
-    "msgspec", "annotations", "_rt", "_shapes", "print", "type", "object", "id", "s", "_s", "more",
-]  # fmt: skip
-
-
 @pytest.mark.parametrize("name", AWKWARD)
 def test_unusual_names_of_types_and_fields(compile_text: CompileText, name: str) -> None:
     module = compile_text(f"""
@@ -151,33 +145,9 @@ def test_unusual_names_of_types_and_fields(compile_text: CompileText, name: str)
         assert type(value).from_xdr(value.to_xdr()) == value
 
 
-SOURCE = """
-struct pair { int a; int b; };
-typedef string name<8>;
-typedef pair pairs<2>;
-program CALC {
-    version FIRST {
-        int ADD(pair) = 1;
-        void PING(void) = 2;
-        int NEGATE(int amount) = 3;
-    } = 1;
-    version SECOND {
-        void NULL(void) = 0;
-        int ADD(int, int) = 1;
-        string JOIN(string, opaque, name first) = 2;
-        pairs SWAP(pairs) = 3;
-        opaque CLOSE(string len, unsigned hyper timeout) = 4;
-        name close(name from) = 5;
-        pair *FIND(name) = 6;
-    } = 7;
-} = 0x20000001;
-program OTHER { version ONLY { void PING(void) = 9; } = 1; } = 0x20000002;
-"""
-
-
 @pytest.fixture(scope="module")
 def module(compile_text: CompileText) -> ModuleType:
-    return compile_text(SOURCE)
+    return compile_text(PROGRAMS)
 
 
 class Loopback:

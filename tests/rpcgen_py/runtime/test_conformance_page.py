@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.rpcgen_py.runtime import test_conformance_client, test_conformance_server
+from tests.rpcgen_py.runtime.wire import client_cases, server_cases
 
 PROJECT = Path(__file__).resolve().parents[3]
 RULES = re.findall(r"^(\d+)\. \*\*", (PROJECT / "docs/rpc/wire.md").read_text(), re.MULTILINE)
@@ -108,7 +108,7 @@ TESTS = """
 
 def test_each_rule_has_a_test() -> None:
     tested_rules = {int(number) for number in re.findall(r"^ ?(\d+) ", TESTS, re.MULTILINE)}
-    for cases in (test_conformance_client.CASES, test_conformance_server.CASES):
+    for cases in (client_cases.CASES, server_cases.CASES):
         tested_rules |= {case.rule for case in cases}
     assert [int(number) for number in RULES] == sorted(tested_rules) == list(range(1, 39))
 

@@ -16,8 +16,8 @@ from typing import Any
 import hpack
 
 from kvstore._generated import etcd_pb2 as pb
+from tests.kvstore.api.etcd.grpc_calls import frame as grpc_frame
 from tests.kvstore.api.etcd.nodes import encode
-from tests.kvstore.api.etcd.test_grpc_api import frame as grpc_frame
 
 LARGE_KEY = b"other/large"
 """A key with a value of 1 MB, in the attacker's prefix."""

@@ -9,44 +9,16 @@ import pytest
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore.api.etcd.translation import GrpcCode
-from kvstore.service.accounts import hash_password
+from tests.kvstore.api.etcd.grpc_calls import GRPC, PREFIX_SIZE, frame
+from tests.kvstore.api.etcd.json_calls import error, log_in, policy
 from tests.kvstore.api.etcd.nodes import ApiNode, Response, encode
-from tests.kvstore.api.etcd.test_grpc_api import GRPC, PREFIX_SIZE, frame
 from tests.kvstore.api.http.http2_client import connect_http2
-
-
-def policy(password: str) -> str:
-    """Return a policy with the account "app", and a new salt each time."""
-    return f"""
-[[account]]
-name = "app"
-password = "{hash_password(password)}"
-
-[[allow]]
-accounts = ["app"]
-operations = ["read", "write", "lease", "status"]
-prefixes = ["app/"]
-"""
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:
     with ApiNode(tmp_path_factory.mktemp("node")) as node:
         yield node
-
-
-def log_in(
-    node: ApiNode,
-    name: str = "app",
-    password: str = "secret",  # noqa: S107
-    **headers: str,
-) -> Response:
-    return node.post("auth/authenticate", encode({"name": name, "password": password}), **headers)
-
-
-def error(code: int, message: str) -> dict[str, object]:
-    """Return the body of an error response. `code` is a gRPC status code."""
-    return {"code": code, "error": message, "message": message}
 
 
 BAD_PASSWORD = error(3, "etcdserver: authentication failed, invalid user ID or password")

@@ -14,12 +14,12 @@ from kvstore.service.kv_service import KvService
 from kvstore.service.policy import Policy, parse_policy
 from rpcgen_py.runtime.context import Peer
 from tests.kvstore.api.etcd.fake_api import serving_api
+from tests.kvstore.api.etcd.grpc_calls import start_call
 from tests.kvstore.api.etcd.nodes import ApiNode
-from tests.kvstore.api.etcd.test_grpc_api import start_call
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import fetch
+from tests.kvstore.service.accounts import ACCOUNTS, Clock
 from tests.kvstore.service.fake_node import FakeNode
-from tests.kvstore.service.test_accounts import ACCOUNTS, Clock
 
 LOOPBACK, NETWORK = "127.0.0.1", "192.0.2.1"
 OTHER = "192.0.2.9"

@@ -15,8 +15,8 @@ from kvstore.mvcc.command_results import PutDone
 from kvstore.service.kv_service import KvService
 from kvstore.service.watches import Watches
 from tests.kvstore.api.etcd.fake_api import serving_api
+from tests.kvstore.api.etcd.grpc_calls import GRPC, frame, receive, start_call
 from tests.kvstore.api.etcd.nodes import encode
-from tests.kvstore.api.etcd.test_grpc_api import GRPC, frame, receive, start_call
 from tests.kvstore.api.http.client import holds_nothing, send
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import eventually

@@ -7,10 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore.api.http.messages import MAX_BODY
+from tests.kvstore.api.etcd.grpc_calls import grpc_stream, start_call
+from tests.kvstore.api.etcd.json_calls import error_message, put
 from tests.kvstore.api.etcd.nodes import ApiNode
-from tests.kvstore.api.etcd.test_grpc_api import start_call
-from tests.kvstore.api.etcd.test_keys import error
-from tests.kvstore.api.etcd.test_watches import grpc_stream, put
 from tests.kvstore.api.http.http2_client import connect_http2
 
 
@@ -22,23 +21,24 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:
 
 def test_only_lone_put_reports_lease_before_key(node: ApiNode) -> None:
     request = {"key": b"missing", "ignore_value": True, "lease": 404}
-    assert "lease not found" in error(node, "kv/put", **request)
-    assert "key not found" in error(node, "kv/txn", success=[{"request_put": request}])
+    assert "lease not found" in error_message(node, "kv/put", **request)
+    assert "key not found" in error_message(node, "kv/txn", success=[{"request_put": request}])
 
 
 def test_transaction_reports_puts_before_ranges(node: ApiNode) -> None:
     read = {"request_range": {"key": b"k", "revision": 1 << 40}}
     operations = [read, {"request_put": {"key": b"k"}}]
-    assert "future revision" in error(node, "kv/txn", success=operations)
+    assert "future revision" in error_message(node, "kv/txn", success=operations)
     operations.append({"request_put": {"key": b"leased", "lease": 404}})
-    assert "lease not found" in error(node, "kv/txn", success=operations)
+    assert "lease not found" in error_message(node, "kv/txn", success=operations)
 
 
 def test_negative_revision_is_rejected_only_in_a_transaction(node: ApiNode) -> None:
     request = {"key": b"negative", "revision": -5}
     put(node, b"negative")
     assert node.call("kv/range", **request)["count"] == 1
-    assert "cannot be negative" in error(node, "kv/txn", success=[{"request_range": request}])
+    operations = [{"request_range": request}]
+    assert "cannot be negative" in error_message(node, "kv/txn", success=operations)
 
 
 async def test_compacted_watch_keeps_its_id_until_the_client_cancels_it(node: ApiNode) -> None:

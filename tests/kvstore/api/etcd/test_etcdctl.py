@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.service.policy import Operation
 from tests.certificates import authority
+from tests.kvstore.api.etcd.json_calls import policy
 from tests.kvstore.api.etcd.nodes import ApiCluster, ApiNode, encode, post
-from tests.kvstore.api.etcd.test_accounts import policy
 from tests.kvstore.cluster import ENVIRONMENT, Server, run, started, tls_flags, within
 
 pytestmark = [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 from urllib.parse import unquote
 
 import pytest
@@ -11,40 +10,15 @@ from h2.events import TrailersReceived
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore.api.etcd.translation import GrpcCode
+from tests.kvstore.api.etcd.grpc_calls import GRPC, PREFIX_SIZE, frame, receive, send, start_call
 from tests.kvstore.api.etcd.nodes import ApiNode, metric
-from tests.kvstore.api.http.http2_client import Http2Client, connect_http2, text
-
-GRPC = {"content-type": "application/grpc", "te": "trailers"}
-
-PREFIX_SIZE = 5
-"""Size in bytes of each message's prefix: a compression flag and the message length."""
+from tests.kvstore.api.http.http2_client import connect_http2, text
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:
     with ApiNode(tmp_path_factory.mktemp("node")) as node:
         yield node
-
-
-def frame(message: Any) -> bytes:
-    """Return a message with gRPC's prefix."""
-    packed = message.SerializeToString()
-    return b"\0" + len(packed).to_bytes(4) + packed
-
-
-def start_call(client: Http2Client, call: str, body: bytes | None) -> int:
-    """Start a call, and return its stream id. If `body` is None, the stream stays open."""
-    return client.request(f"/etcdserverpb.{call}", body, **GRPC)
-
-
-def send(client: Http2Client, stream_id: int, message: Any) -> None:
-    client.http.send_data(stream_id, frame(message))
-    client.flush()
-
-
-async def receive(client: Http2Client, stream_id: int, message_type: type[Any]) -> Any:
-    size = int.from_bytes(await client.read(stream_id, PREFIX_SIZE))
-    return message_type.FromString(await client.read(stream_id, size))
 
 
 async def test_response_has_message_and_status(node: ApiNode) -> None:

@@ -13,8 +13,8 @@ import pytest
 import kvstore
 from kvstore._generated import kv
 from kvstore.api.etcd.translation import MAX_RESPONSE
+from tests.kvstore.api.etcd.json_calls import error_message, under
 from tests.kvstore.api.etcd.nodes import ApiCluster, ApiNode, encode, metric
-from tests.kvstore.api.etcd.test_watches import under
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import within
 
@@ -38,15 +38,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:
 
 def put(key: bytes) -> dict[str, Any]:
     return {"request_put": {"key": key}}
-
-
-def error(node: ApiNode, path: str, **fields: Any) -> str:
-    """Return the message of an error, and check that nothing has changed."""
-    revision = node.status_reply().header.revision
-    status, body = node.post(path, encode(fields))
-    assert status != 200
-    assert node.status_reply().header.revision == revision
-    return str(body["message"])
 
 
 @pytest.mark.parametrize(
@@ -79,7 +70,8 @@ def test_range_is_the_same_in_a_transaction(
 def test_limit_without_order_sorts_only_the_first_keys(node: ApiNode) -> None:
     request = under(b"few") | {"sort_target": "MOD", "limit": 1}
     assert node.call("kv/range", **request)["kvs"][0]["key"] == b"few/a"
-    assert "needs a sort order" in error(node, "kv/txn", success=[{"request_range": request}])
+    operations = [{"request_range": request}]
+    assert "needs a sort order" in error_message(node, "kv/txn", success=operations)
 
 
 def test_sorted_range_covers_all_pages(node: ApiNode) -> None:
@@ -110,9 +102,9 @@ def test_range_of_one_key_is_a_get(node: ApiNode) -> None:
 
 
 def test_change_of_too_many_keys_is_rejected(node: ApiNode) -> None:
-    assert "use kvctl del" in error(node, "kv/deleterange", **under(b"many"))
+    assert "use kvctl del" in error_message(node, "kv/deleterange", **under(b"many"))
     operations = [put(b"x"), {"request_range": under(b"many")}, put(b"y")]
-    assert "more than 10000 keys" in error(node, "kv/txn", success=operations)
+    assert "more than 10000 keys" in error_message(node, "kv/txn", success=operations)
     operations[1] = {"request_range": under(b"many") | {"limit": 1}}
     assert (
         node.call("kv/txn", success=operations)["responses"][1]["response_range"]["count"] == MANY
@@ -126,7 +118,7 @@ def test_each_operation_reports_the_revision_after_it(node: ApiNode) -> None:
     results = [result for operation in response["responses"] for result in operation.values()]
     assert [result["header"]["revision"] - last for result in results] == [-1, -1, 0, 0, 0]
     own_change = {"request_range": {"key": b"r", "revision": last + 1}}
-    assert "future revision" in error(node, "kv/txn", success=[put(b"r"), own_change])
+    assert "future revision" in error_message(node, "kv/txn", success=[put(b"r"), own_change])
 
 
 async def test_unchanged_store_reports_the_revision_that_was_seen(node: ApiNode) -> None:
@@ -167,7 +159,7 @@ READ = {"request_range": {"key": b"k"}}
     ids=range(7),
 )
 def test_invalid_transaction_is_rejected(node: ApiNode, operations: Any, message: str) -> None:
-    assert message in error(node, "kv/txn", success=operations)
+    assert message in error_message(node, "kv/txn", success=operations)
 
 
 @pytest.mark.parametrize("depth", [32, 33, 100])
@@ -178,7 +170,7 @@ def test_depth_of_transaction_is_limited(node: ApiNode, depth: int) -> None:
     if depth == 32:
         assert node.call("kv/txn", success=[operation])["succeeded"]
     else:
-        assert "too many operations" in error(node, "kv/txn", success=[operation])
+        assert "too many operations" in error_message(node, "kv/txn", success=[operation])
 
 
 def test_both_branches_may_change_a_key(node: ApiNode) -> None:
@@ -192,14 +184,14 @@ def test_only_a_page_ends_early(node: ApiNode) -> None:
     with kvstore.connect(node.server, timeout=60) as store:
         for number in range(count):
             store.put(f"large/{number:02}", bytes(1_000_000))
-    assert "read it in pages" in error(node, "kv/range", **under(b"large"))
+    assert "read it in pages" in error_message(node, "kv/range", **under(b"large"))
     page = node.call("kv/range", **under(b"large"), limit=10_000)
     assert (page["more"], page["count"]) == (True, count)
     assert 0 < len(page["kvs"]) < count
     newest = node.call("kv/range", **under(b"large"), limit=1, sort_target="MOD", sort_order=2)
     assert newest["kvs"][0]["key"] == b"large/%d" % (count - 1)
     operations = [put(b"x"), {"request_range": under(b"large")}, put(b"y")]
-    assert "set a limit" in error(node, "kv/txn", success=operations)
+    assert "set a limit" in error_message(node, "kv/txn", success=operations)
 
 
 @pytest.mark.slow

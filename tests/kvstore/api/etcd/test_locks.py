@@ -3,59 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
-import json
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from itertools import count, pairwise
-from typing import Any
+from itertools import pairwise
 
 import pytest
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore.service.policy import Operation
-from tests.kvstore.api.etcd.nodes import ApiNode, decode, encode, post
-from tests.kvstore.api.etcd.test_accounts import error, log_in, policy
-from tests.kvstore.api.etcd.test_grpc_api import GRPC, PREFIX_SIZE, frame
+from tests.kvstore.api.etcd.grpc_calls import GRPC, PREFIX_SIZE, frame
+from tests.kvstore.api.etcd.json_calls import error, log_in, policy
+from tests.kvstore.api.etcd.lock_callers import Caller, queue
+from tests.kvstore.api.etcd.nodes import ApiNode, encode
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import within
-
-LEASE_IDS = count(0xA0)
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:
     with ApiNode(tmp_path_factory.mktemp("node")) as node:
         yield node
-
-
-def new_lease(port: int) -> int:
-    return int(post(port, "lease/grant", encode({"ID": next(LEASE_IDS), "TTL": 600})).value["ID"])
-
-
-def queue(port: int, name: bytes) -> list[bytes]:
-    """Return the keys of a lock, the oldest first."""
-    request = {"key": name + b"/", "range_end": name + b"0", "sort_target": "CREATE"}
-    return [item["key"] for item in post(port, "kv/range", encode(request)).value.get("kvs", [])]
-
-
-class Caller:
-    """A JSON call of Lock, by default with a new lease. It returns once its key is in the queue."""
-
-    def __init__(self, port: int, name: bytes, lease: int = 0) -> None:
-        self.lease = lease or new_lease(port)
-        self.key = b"%b/%x" % (name, self.lease)
-        self._connection = http.client.HTTPConnection("localhost", port, timeout=60)
-        body = encode({"name": name, "lease": self.lease})
-        self._connection.request("POST", "/v3/lock/lock", body)
-        assert within(60, lambda: self.key in queue(port, name))
-
-    def response(self) -> Any:
-        with self._connection.getresponse() as response:
-            return decode(json.load(response))
-
-    def close(self) -> None:
-        self._connection.close()
 
 
 def test_lock_has_key_of_go_mutex(node: ApiNode) -> None:

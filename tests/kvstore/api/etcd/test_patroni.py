@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from tests.kvstore.api.etcd.json_calls import policy
 from tests.kvstore.api.etcd.nodes import ApiCluster
-from tests.kvstore.api.etcd.test_accounts import policy
 from tests.kvstore.cluster import ENVIRONMENT, fetch, run, started, within
 from tests.network_namespaces import command
 from tests.ports import free_ports

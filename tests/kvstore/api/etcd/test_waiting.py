@@ -30,9 +30,9 @@ from kvstore.service.kv_service import KvService
 from kvstore.service.requests import reply_header
 from rpcgen_py.runtime.context import Identity, Peer
 from tests.kvstore.api.etcd.fake_api import access_to, serving_api
+from tests.kvstore.api.etcd.grpc_calls import GRPC, frame, receive, send, start_call
+from tests.kvstore.api.etcd.lock_callers import Caller, queue
 from tests.kvstore.api.etcd.nodes import ApiCluster, ApiNode, encode, metric, post
-from tests.kvstore.api.etcd.test_grpc_api import GRPC, frame, receive, send, start_call
-from tests.kvstore.api.etcd.test_locks import Caller, queue
 from tests.kvstore.api.http.client import holds_nothing, serving
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
 from tests.kvstore.cluster import eventually, fetch, started, within

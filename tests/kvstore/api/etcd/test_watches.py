@@ -6,20 +6,19 @@ import asyncio
 import http.client
 import json
 import shutil
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-from h2.events import DataReceived
 
 import kvstore
-from kvstore._generated import etcd_pb2 as pb
 from kvstore.api.etcd.translation import MAX_RESPONSE, GrpcCode
+from tests.kvstore.api.etcd.grpc_calls import Stream, grpc_stream
+from tests.kvstore.api.etcd.json_calls import put, under
 from tests.kvstore.api.etcd.nodes import ApiCluster, ApiNode, decode, encode
-from tests.kvstore.api.etcd.test_grpc_api import GRPC, PREFIX_SIZE, send
-from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
+from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import Server, started, within
 
 ALL_WATCHES = -1
@@ -32,47 +31,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiNode]:
         yield node
 
 
-class Stream:
-    """A gRPC stream of watches."""
-
-    def __init__(self, client: Http2Client, **metadata: str) -> None:
-        self._client = client
-        self._id = client.request("/etcdserverpb.Watch/Watch", None, **GRPC, **metadata)
-        self._received = bytearray()
-
-    def send(self, **fields: Any) -> None:
-        send(self._client, self._id, pb.WatchRequest(**fields))
-
-    def stop_sending(self) -> None:
-        self._client.http.end_stream(self._id)
-        self._client.flush()
-
-    async def create(self, **fields: Any) -> pb.WatchResponse:
-        self.send(create_request=fields)
-        return await self.receive()
-
-    async def receive(self) -> pb.WatchResponse:
-        data = self._received
-        while len(data) < (end := PREFIX_SIZE + int.from_bytes(data[1:PREFIX_SIZE])):
-            part = await self._client.wait_for(DataReceived, self._id)
-            self._client.http.acknowledge_received_data(part.flow_controlled_length, self._id)
-            self._client.flush()
-            data += part.data
-        self._received = data[end:]
-        return pb.WatchResponse.FromString(bytes(data[PREFIX_SIZE:end]))
-
-    async def error(self) -> tuple[int, str]:
-        """Wait for the end of the stream, and return its status."""
-        _, _, trailers = await self._client.response(self._id)
-        return int(trailers["grpc-status"]), trailers["grpc-message"]
-
-
-@asynccontextmanager
-async def grpc_stream(port: int, **metadata: str) -> AsyncIterator[Stream]:
-    async with connect_http2(port) as client:
-        yield Stream(client, **metadata)
-
-
 @contextmanager
 def json_stream(port: int, *requests: dict[str, Any], **headers: str) -> Iterator[Iterator[Any]]:
     """Yield the results of a JSON watch with several requests, or its error."""
@@ -80,15 +38,6 @@ def json_stream(port: int, *requests: dict[str, Any], **headers: str) -> Iterato
         client.request("POST", "/v3/watch", "\n".join(map(encode, requests)), headers)
         messages = (decode(json.loads(line)) for line in client.getresponse())
         yield (message.get("result", message) for message in messages)
-
-
-def put(node: ApiNode, key: bytes, value: bytes = b"") -> int:
-    return int(node.call("kv/put", key=key, value=value)["header"]["revision"])
-
-
-def under(prefix: bytes) -> dict[str, bytes]:
-    """Return the range of all keys in the directory `prefix`."""
-    return {"key": prefix + b"/", "range_end": prefix + b"0"}
 
 
 # ---------------------------------------------------------------------- whole revisions

@@ -15,13 +15,9 @@ from sunrpc_calc._generated.calc import CALC_V2, answer_CALC_OK, operands
 from tests.certificates import authority
 from tests.other_systems import System
 from tests.rpcgen_py.runtime.transport import harness
+from tests.rpcgen_py.runtime.transport.callbacks import CALLBACK_PROGRAM, AsyncDoubling, Doubling
+from tests.rpcgen_py.runtime.transport.callbacks import serving as serving_with_callbacks
 from tests.rpcgen_py.runtime.transport.service import BIG, ECHO, HOLD, TEST_V1
-from tests.rpcgen_py.runtime.transport.test_callbacks import (
-    CALLBACK_PROGRAM,
-    AsyncDoubling,
-    Doubling,
-)
-from tests.rpcgen_py.runtime.transport.test_callbacks import serving as serving_with_callbacks
 from tests.rpcgen_py.runtime.wire.messages import opaque
 
 SIZE = 5000

@@ -16,6 +16,7 @@ from rpcgen_py.errors import ConnectionClosedError, RpcError
 from sunrpc_calc._generated.calc import CALC_V1Client, operands
 from tests.forking import both_forks
 from tests.ports import free_ports
+from tests.rpcgen_py.runtime.transport.callbacks import publishing
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
     invoke,
@@ -24,7 +25,6 @@ from tests.rpcgen_py.runtime.transport.harness import (
     wait_until,
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO
-from tests.rpcgen_py.runtime.transport.test_on_connect import publishing
 
 if TYPE_CHECKING:
     from collections.abc import Callable

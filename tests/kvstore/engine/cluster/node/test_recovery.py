@@ -24,7 +24,7 @@ from kvstore.storage.snapshots import SnapshotStore
 from kvstore.storage.stored_log import SnapshotPoint, StoredLog
 from kvstore.storage.vfs import OsVfs
 from kvstore.storage.wal import Wal
-from tests.kvstore.engine.cluster.node.test_node import started
+from tests.kvstore.engine.cluster.node.single_node import started
 from tests.kvstore.engine.cluster.replica.group import put
 from tests.kvstore.records import members
 from tests.kvstore.storage.faulty_disk import Crash, FaultyDisk
@@ -36,7 +36,7 @@ from tests.kvstore.storage.reference_log import (
     open_or_create,
     reopen_log,
 )
-from tests.kvstore.storage.test_snapshots import MEMBERS
+from tests.kvstore.storage.snapshot_stores import MEMBERS
 
 pytestmark = pytest.mark.core
 

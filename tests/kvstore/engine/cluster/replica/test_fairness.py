@@ -21,7 +21,7 @@ from kvstore.mvcc.store import Store
 from tests.kvstore import changes
 from tests.kvstore.changes import EVERYTHING, as_command, range_op, single
 from tests.kvstore.cluster import eventually
-from tests.kvstore.engine.cluster.node.test_node import change, error_codes, serving, soon
+from tests.kvstore.engine.cluster.node.single_node import change, error_codes, serving, soon
 from tests.kvstore.engine.cluster.replica.group import delete, put
 from tests.kvstore.limits.page import documented
 from tests.kvstore.service.calls import FakeReadCall, arguments, read_call

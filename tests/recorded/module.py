@@ -1,0 +1,18 @@
+"""The output of `rpcgen-py compile` that `make record` writes."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from rpcgen_py.compiler.frontend import load
+from rpcgen_py.compiler.generate_module import generate
+from tests.recorded.versions import HERE
+
+
+def write_files(directory: Path) -> None:
+    module = directory / "_generated"
+    module.mkdir()
+    source = shutil.copy(HERE / "library.x", module)
+    unit = load([Path(source)], open_enums=True)
+    (module / "library.py").write_text(generate(unit, "library"))

@@ -1,0 +1,11 @@
+"""The state of the store that `make record` writes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.kvstore.mvcc.state_machines import content, full_state_machine
+
+
+def write_files(directory: Path) -> None:
+    (directory / "state.txt").write_text(f"{content(full_state_machine()).hex()}\n")
