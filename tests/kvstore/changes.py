@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -80,7 +80,7 @@ def delete(keys: kv.kv_key_range = EVERYTHING, flags: int = 0) -> Change:
     return commands.command_change_COMMAND_DELETE(deletion=delete_op(keys, flags))
 
 
-OPERATIONS = {
+OPERATIONS: dict[type, Callable[..., kv.kv_operation]] = {
     kv.kv_put_op: kv.kv_operation_KV_OPERATION_PUT,
     kv.kv_delete_op: kv.kv_operation_KV_OPERATION_DELETE,
     kv.kv_range_op: kv.kv_operation_KV_OPERATION_RANGE,

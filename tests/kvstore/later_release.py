@@ -10,7 +10,7 @@ import struct
 import sys
 import zlib
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -18,11 +18,10 @@ from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
 from kvstore.engine.cluster.node.node import Node
 from kvstore.engine.cluster.replica.options import THIS_RELEASE, SoftwareRelease
-from kvstore.engine.errors import NodeError
 from kvstore.engine.interface import Caller
 from kvstore.engine.results import Commit
 from kvstore.mvcc import log_commands
-from kvstore.mvcc.command_results import CommandResult
+from kvstore.mvcc.command_results import CommandResult, RequestError
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.server import raft_backend
 from kvstore.server.main import main
@@ -50,9 +49,13 @@ _APPEND: Any = Append  # it is no arm of this release's `command_change`
 log_commands.KINDS[COMMAND_APPEND] = log_commands.KeyKind(_APPEND, LATER_LEVEL, _as_txn)
 
 
-def append(key: bytes, value: bytes) -> Any:
+def _append_change(key: bytes, value: bytes) -> commands.command_change:
+    return cast("commands.command_change", Append(key, value))  # in the later release, it is one
+
+
+def append(key: bytes, value: bytes) -> commands.command:
     """Return a command that appends to a value."""
-    return as_command(Append(key, value))
+    return as_command(_append_change(key, value))
 
 
 def encode(command: commands.command) -> bytes:
@@ -73,7 +76,7 @@ def decode(entry: raft.entry) -> commands.command | None:
     origin, offset = commands.unpack_command_origin(body, 0, len(body))
     if struct.unpack_from(">i", body, offset) == (COMMAND_APPEND,):
         key, value = msgspec.msgpack.decode(body[offset + 4 :])
-        return commands.command(origin, Append(key, value))
+        return commands.command(origin, _append_change(key, value))
     return commands.command.from_xdr(body)
 
 
@@ -109,10 +112,14 @@ class LaterNode(Node):
         command: commands.command,
         deadline: float,
         wait: int,
-        callback: Callable[[Commit | NodeError], None],
+        callback: Callable[[Commit | RequestError], None],
         caller: Caller | None = None,
+        *,
+        has_turn: bool = False,
     ) -> None:
-        super().start_change(_with_append(command), deadline, wait, callback, caller)
+        super().start_change(
+            _with_append(command), deadline, wait, callback, caller, has_turn=has_turn
+        )
 
 
 def _with_append(command: commands.command) -> commands.command:
@@ -123,9 +130,9 @@ def _with_append(command: commands.command) -> commands.command:
     put_op = change.put
     if not put_op.key.startswith(b"append/"):
         return command
-    return commands.command(command.origin, Append(put_op.key, put_op.value))
+    return commands.command(command.origin, _append_change(put_op.key, put_op.value))
 
 
 if __name__ == "__main__":
-    raft_backend.Node = LaterNode  # the class that `main` instantiates
+    raft_backend.Node = LaterNode  # type: ignore[attr-defined]  # the class that `main` instantiates
     sys.exit(main())
