@@ -36,14 +36,18 @@ def chromium(width: int = 1280, height: int = 900) -> Iterator[Chrome]:
         chrome.quit()
 
 
+def _read_log(browser: Chrome, name: str) -> list[str]:
+    return [entry["message"] for entry in browser.get_log(name)]  # type: ignore[no-untyped-call]
+
+
 def console_messages(browser: Chrome) -> list[str]:
     """Return the messages on the browser's console since the last call."""
-    return [entry["message"] for entry in browser.get_log("browser")]
+    return _read_log(browser, "browser")
 
 
 def requested_urls(browser: Chrome) -> set[str]:
     """Return the URLs that the browser has requested since the last call."""
-    events = (json.loads(entry["message"])["message"] for entry in browser.get_log("performance"))
+    events = (json.loads(message)["message"] for message in _read_log(browser, "performance"))
     return {
         event["params"]["request"]["url"]
         for event in events

@@ -39,9 +39,8 @@ class Realm:
         lines = subprocess.run(
             ["sh", "-c", f". {self.directory}/environment; env -0"], capture_output=True, check=True
         )
-        os.environ.update(
-            line.split("=", 1) for line in lines.stdout.decode().split("\0") if "=" in line
-        )
+        variables = (line.partition("=") for line in lines.stdout.decode().split("\0"))
+        os.environ.update({name: value for name, equals, value in variables if equals})
         self.kinit()
         return self
 

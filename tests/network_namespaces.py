@@ -60,7 +60,7 @@ def run_in_process(main: Callable[[], int], *words: str | Path) -> subprocess.Co
             code = main()
         except SystemExit as error:
             code = int(error.code or 0)
-    output = (stream.buffer.getvalue().decode() for stream in (out, err))  # type: ignore[attr-defined]
+    output = (stream.buffer.getvalue().decode() for stream in (out, err))
     return subprocess.CompletedProcess(arguments, code, *output)
 
 

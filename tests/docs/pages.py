@@ -66,7 +66,7 @@ def command_outputs(transcript: str) -> list[tuple[str, str]]:
 
 def run(*words: str | Path, **options: Any) -> subprocess.CompletedProcess[str]:
     """Run a command as someone following the documentation would."""
-    defaults = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    defaults: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     defaults |= {"env": os.environ | {"PATH": PATH}, "timeout": TIMEOUT}
     return subprocess.run(words, check=False, **(defaults | options))
 

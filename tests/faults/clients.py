@@ -14,11 +14,12 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Self
+from typing import Any, Self
 
 import kvstore
 from kvstore._generated import kv
 from kvstore.client.retry import TRANSIENT
+from kvstore.client.validation import Consistency
 from kvstore.errors import KvError, LeaseNotFoundError, StaleNodeError
 from rpcgen_py.errors import ConnectError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.transport.client import connect
@@ -65,7 +66,7 @@ class Worker(threading.Thread):
         raise NotImplementedError
 
 
-CONSISTENCIES = ("linearizable", "lease")
+CONSISTENCIES: tuple[Consistency, ...] = ("linearizable", "lease")
 
 CALL_INTERVAL = 0.01
 """Seconds between two calls of a client. More concurrent calls would slow down the checker."""
@@ -91,8 +92,9 @@ class Recorder(Worker):
         self.errors: list[KvError] = []
 
     def work(self) -> None:
-        options = {"timeout": self.timeout, "local_cache": self.local_cache}
-        with kvstore.connect(self._servers, **options) as store:
+        with kvstore.connect(
+            self._servers, timeout=self.timeout, local_cache=self.local_cache
+        ) as store:
             while not self._stopped.wait(CALL_INTERVAL):
                 self._step(store)
 
@@ -299,7 +301,7 @@ class StaleReader(ImpatientClient):
     """A client that reads with bounded staleness, from a node's shared memory if possible."""
 
     local_cache = True
-    expected: Final = (*TRANSIENT, StaleNodeError)
+    expected = (*TRANSIENT, StaleNodeError)
 
     def _call(self, store: kvstore.Store) -> None:
         key = self._random.choice(self._keys())

@@ -384,9 +384,9 @@ class Scenario:
     def _copy_directories(self, to: Path) -> list[int]:
         """Copy the remaining data directories, as if all nodes had been killed at once."""
         with ExitStack() as stack:
-            for node in self.cluster.nodes.values():
-                if node.is_running:
-                    stack.enter_context(node.paused())
+            for kvd in self.cluster.nodes.values():
+                if kvd.is_running:
+                    stack.enter_context(kvd.paused())
             remaining = [node for node, kvd in self.cluster.nodes.items() if kvd.directory.exists()]
             for node in remaining:
                 shutil.copytree(self.cluster.nodes[node].directory, to / f"node-{node}")

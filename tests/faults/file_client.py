@@ -104,7 +104,9 @@ class FileClient(Recorder):
         while True:
             reply = self._call("CREATE", nfs3.CREATE3args(self._location(key), how))
             if reply.status not in MISSING:  # otherwise another client removed the directory
-                return expect(reply, nfs3.CREATE3res_NFS3_OK).resok.obj.handle
+                created = expect(reply, nfs3.CREATE3res_NFS3_OK).resok.obj
+                assert isinstance(created, nfs3.post_op_fh3_TRUE)
+                return created.handle
 
     def _remove(self, key: str) -> None:
         start = time.monotonic()

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import kvstore
 from kvstore.client import members
+from kvstore.client.validation import Consistency
 from kvstore.errors import KvError
 from tests.faults.sampled_gets import NEWEST, UNBOUNDED, GetSampler, to_line
 
@@ -116,7 +117,7 @@ class LocalReader:
         reader, fallbacks = cache.reader, cache.fallbacks
         try:
             if age == NEWEST:
-                consistency = self._random.choice(("lease", "linearizable"))
+                consistency: Consistency = self._random.choice(("lease", "linearizable"))
                 item = self._store.get(key, consistency=consistency)
             else:  # for `get`, a maximum age of 0 means no limit
                 item = self._store.get(
@@ -152,7 +153,8 @@ def main(servers: str, path: str, seed: str, *keys: str) -> None:
         stopped.set()
 
     threading.Thread(target=wait, daemon=True).start()
-    members.FIRST_PAUSE = 1e6  # seconds, so that this reader sticks to the given node
+    # In seconds, so that this reader sticks to the given node.
+    members.FIRST_PAUSE = 1e6  # type: ignore[misc]
     out = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     with kvstore.connect(servers, timeout=NODE_TIMEOUT, local_cache=True) as store:
         sampler = GetSampler(lambda sample: os.write(out, to_line(sample)))

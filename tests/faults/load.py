@@ -68,7 +68,7 @@ class Load:
             ),
         ), self._errors()
 
-    def _errors(self) -> list[BaseException]:
+    def _errors(self) -> list[object]:
         return [
             error
             for recorder in self._recorders

@@ -44,7 +44,7 @@ class Watcher(Worker):
         """Wait for an event of this revision or a later one. Return False after a timeout."""
         return within(
             TIMEOUT,
-            lambda: (
+            lambda: bool(
                 self.failures or (self.events and self.events[-1].item.mod_revision >= revision)
             ),
         )

@@ -22,6 +22,8 @@ from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.frontend import load
 from rpcgen_py.dynamic.procedures import arguments_struct
 from rpcgen_py.runtime.interpreter.types import (
+    Concrete,
+    Encodable,
     arm_key,
     discriminants,
     integer_range,
@@ -91,6 +93,7 @@ def _definition_parts(unit: ir.Unit, definition: ir.Definition, value: Any) -> l
             number = getattr(value, discriminant.name)
             members = [(discriminant.type, number)]
             arm = select_arm(definition, int(number))
+            assert arm is not None
             if arm.field is not None and not isinstance(arm.field.type, ir.Void):
                 members.append((arm.field.type, getattr(value, arm.field.name)))
             return _join_members("{", members, "}")
@@ -151,7 +154,7 @@ MAX_DEPTH = 2
 
 
 def boundary_values(  # noqa: PLR0911 (one return for each kind of type)
-    unit: ir.Unit, type_: ir.Type, depth: int = 0
+    unit: ir.Unit, type_: Encodable, depth: int = 0
 ) -> list[Any]:
     """Return values of a type that cover the limits of each part and each arm of each union."""
     concrete = resolve(unit, type_)
@@ -201,7 +204,9 @@ def _union_values(unit: ir.Unit, union: ir.Union, depth: int) -> list[Any]:
     values = []
     for number in numbers:
         value = {kind.name: bool(number) if isinstance(kind.type, ir.Bool) else number}
-        field = select_arm(union, number).field
+        arm = select_arm(union, number)
+        assert arm is not None
+        field = arm.field
         if field is None:
             values.append(value)
         else:
@@ -211,7 +216,7 @@ def _union_values(unit: ir.Unit, union: ir.Union, depth: int) -> list[Any]:
     return values
 
 
-def _scalars(type_: ir.Type) -> list[Any]:  # noqa: PLR0911 (one return for each kind of type)
+def _scalars(type_: Concrete) -> list[Any]:  # noqa: PLR0911 (one return for each kind of type)
     match type_:
         case ir.Integer():
             low, high = integer_range(type_)
@@ -347,6 +352,7 @@ def expected_result(torture: Torture, name: str, arguments: tuple[Any, ...], gre
 
 def _import_file(name: str, path: Path) -> ModuleType:
     spec = importlib.util.spec_from_file_location(name, path)
+    assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module  # needed for postponed annotations

@@ -49,12 +49,12 @@ def print_garbage(*_: object) -> None:
     print(PREFIX + json.dumps(types), flush=True)
 
 
-def free_bytes(_: OsVfs, directory: Path) -> int:
+def free_bytes(self: OsVfs, directory: Path) -> int:
     return DEFAULT_SEGMENT_SIZE // 2 if (directory / FULL).exists() else 1 << 40
 
 
 if __name__ == "__main__":
     vars(event_loop)["_GC_THRESHOLDS"] = (0,)
-    OsVfs.free_bytes = free_bytes
+    OsVfs.free_bytes = free_bytes  # type: ignore[method-assign]
     signal.signal(signal.SIGURG, print_garbage)
     sys.exit(main())

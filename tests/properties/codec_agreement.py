@@ -10,9 +10,10 @@ import importlib
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 import pytest
@@ -22,6 +23,7 @@ from rpcgen_py import from_dict, to_dict
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.frontend import load
 from rpcgen_py.compiler.generate_module import generate
+from rpcgen_py.dynamic.dicts import GeneratedValue
 from rpcgen_py.dynamic.json_values import dumps, from_json, loads, to_json
 from rpcgen_py.runtime.errors import XdrError
 from rpcgen_py.runtime.interpreter.codec import decode, encode
@@ -165,7 +167,8 @@ class CompiledUnit:
     def pack(self, type_: ir.Ref, value: object, limit: int = DEFAULT_LIMIT) -> bytes:
         """Encode a value of a generated class with the generated codec."""
         name = self.generated.names[type_.module].pack[type_.name]
-        return getattr(self.modules[type_.module], name)(value, limit)
+        pack: Callable[[object, int], bytes] = getattr(self.modules[type_.module], name)
+        return pack(value, limit)
 
     def unpack(self, type_: ir.Ref, data: bytes, limit: int = DEFAULT_LIMIT) -> Any:
         """Decode `data` completely with the generated codec. Raises XdrError."""
@@ -223,8 +226,9 @@ def check_value(compiled: CompiledUnit, type_: ir.Ref, plain: Any) -> bytes:
     if isinstance(value, msgspec.Struct):
         assert repr(value) == repr(decoded)
         assert "nan" in repr(value) or (value, hash(value)) == (decoded, hash(decoded))
-        json_value = loads(dumps(to_dict(value)))
-        assert from_dict(type(value), json_value).to_xdr() == value.to_xdr()
+        struct = cast("GeneratedValue", value)  # every generated struct is one
+        json_value = loads(dumps(to_dict(struct)))
+        assert from_dict(type(struct), json_value).to_xdr() == struct.to_xdr()
     text = dumps(to_json(unit, type_, plain))
     assert encode(unit, type_, from_json(unit, type_, loads(text))) == data
     return data

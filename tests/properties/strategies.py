@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.runtime.interpreter.types import (
+    Scalar,
     arm_key,
     discriminants,
     integer_range,
@@ -189,9 +190,7 @@ def _integers(integer: ir.Integer) -> Values:
     return st.integers(low, high) | st.sampled_from([low, high, 0, 1, high // 2 + 1])
 
 
-def _scalars(
-    type_: ir.Bool | ir.Float | ir.Quadruple | ir.Void | ir.String | ir.Opaque | ir.FixedOpaque,
-) -> Values:
+def _scalars(type_: Scalar) -> Values:
     values: Values
     match type_:
         case ir.Bool():

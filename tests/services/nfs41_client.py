@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-import nfs41 as x
+import nfs41 as x  # type: ignore[import-not-found]  # the test generates it
 
 from rpcgen_py import AuthSys, connect, expect, find
 

@@ -122,10 +122,10 @@ class Crowd(Nodes):
         self.run_activity(self._change_keys())
         self.run_activity(self._check_nodes())
 
-    def run(self) -> Counter[str]:
+    def run_to_end(self) -> Counter[str]:
         # After a compaction, a watcher that is behind could rightly miss events.
         with patch.object(Compactor, "next_revision", return_value=None):
-            return super().run()
+            return super().run_to_end()
 
     def _draw_ranges(self) -> tuple[kv.kv_key_range, ...]:
         group = self.rng.randrange(_GROUPS)

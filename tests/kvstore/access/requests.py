@@ -5,7 +5,7 @@ Requests are written in the terms of kv.x. For etcd's API, a transaction may als
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from random import Random
 from typing import Any, NamedTuple
 
@@ -159,7 +159,7 @@ class RandomRequests:
 
     def _txn(self, depth: int) -> Txn:
         random = self._random
-        makers = [self._range, self._put, self._put, self._delete]
+        makers: list[Callable[[], object]] = [self._range, self._put, self._put, self._delete]
         if depth < _MAX_DEPTH and not self._is_rpc:
             makers += [lambda: self._txn(depth + 1)] * 2
         compares = [

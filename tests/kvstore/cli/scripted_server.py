@@ -11,6 +11,8 @@ from io import BytesIO, TextIOWrapper
 from typing import Any
 from unittest.mock import patch
 
+from msgspec.structs import replace
+
 from kvstore._generated import kv
 from kvstore.cli.main import PROGRAM
 from rpcgen_py.runtime import program
@@ -37,8 +39,10 @@ and returns either. A list holds the replies to successive calls.
 
 
 def error(code: int, message: str, **fields: Any) -> tuple[int, kv.kv_error]:
-    defaults = {"retry_after_ms": 0, "leader_address": "", "executed": 0, "unreachable": ()}
-    return code, kv.kv_error(message=message, **(defaults | fields))
+    default = kv.kv_error(
+        message=message, retry_after_ms=0, leader_address="", executed=0, unreachable=()
+    )
+    return code, replace(default, **fields)
 
 
 def item(key: bytes, value: bytes = b"", **fields: int) -> kv.kv_item:

@@ -67,7 +67,7 @@ ERROR_REPLIES = {  # the code, and `executed` (0: no, 1: unknown)
     "invalid": (kv.KV_INVALID, 0),
 }
 
-CONNECTION_ERRORS = {
+CONNECTION_ERRORS: dict[str, Callable[[bool], errors.KvError]] = {
     "unreachable": lambda is_write: errors.NodeUnreachableError("no connection"),
     "timed_out": lambda is_write: errors.DeadlineExceededError(
         "no reply", may_have_executed=is_write
@@ -115,6 +115,7 @@ class FakeDriver:
         try:
             step = next(flow)
             while True:
+                assert isinstance(step, Send | Sleep)
                 assert 0 < step.seconds <= deadline - self.now + 1e-9, step
                 try:
                     result = self.perform(step)
@@ -125,11 +126,10 @@ class FakeDriver:
         except StopIteration as end:
             return end.value
 
-    def perform(self, step: Any) -> Any:
+    def perform(self, step: Send | Sleep) -> Any:
         if isinstance(step, Sleep):
             self.now += step.seconds
             return None
-        assert isinstance(step, Send)
         assert step.connect_timeout <= step.stall_timeout <= step.seconds
         name = step.procedure.name
         header = header_of(step)

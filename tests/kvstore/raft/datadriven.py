@@ -91,7 +91,7 @@ def read(file: Path) -> list[Directive]:
 def parse(text: str) -> tuple[str, list[tuple[str, list[str]]]]:
     """Split a command line into the command and its arguments, each with its values."""
     command, _, rest = text.partition(" ")
-    arguments = []
+    arguments: list[tuple[str, list[str]]] = []
     for match in _ARGUMENT.finditer(rest):
         key, value = match.groups()
         if value is None:

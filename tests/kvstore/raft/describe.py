@@ -7,9 +7,10 @@ level and the text. The kind is the class name, plus `.NAME` if an enum member o
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from pathlib import Path
+from typing import Any
 
 from kvstore._generated import raft
 from kvstore.raft.configuration import Configuration, conf_change_of
@@ -122,6 +123,7 @@ def entry(value: raft.entry) -> str:
         content = _quote(value.data)
     else:
         change = conf_change_of(value)
+        assert change is not None
         content = " ".join(f"{_CHANGE_LETTERS[c.type]}{c.node}" for c in change.changes)
     name = _ENTRY_NAMES[value.type]
     return f"{value.term}/{value.index} {name}" + (f" {content}" if content else "")
@@ -289,7 +291,7 @@ LINES = {
     for kind, level, text in (row.split(" ", 2) for row in TABLE.read_text().splitlines())
 }
 
-FORMATTERS = {
+FORMATTERS: dict[str, Callable[[Any], str]] = {
     "voters": lambda e: ",".join(f"{voter:x}" for voter in e.voters),
     "type": lambda e: MESSAGE_NAMES[e.type],
     "message": lambda e: MESSAGE_NAMES[e.message.type],

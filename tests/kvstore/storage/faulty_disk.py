@@ -411,10 +411,10 @@ class GatedVfs(OsVfs):
         self.prevents_new_segments = False
         self.sync_error = 0
 
-    def create(self, path: Path) -> File:  # overrides the return type
+    def create(self, path: Path) -> File:  # type: ignore[override]  # as in `Vfs`
         return _GatedFile(self, super().create(path), path)
 
-    def open(self, path: Path) -> File:  # overrides the return type
+    def open(self, path: Path) -> File:  # type: ignore[override]  # as in `Vfs`
         return _GatedFile(self, super().open(path), path)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.diagnostics import CompileError, Diagnostic
@@ -114,7 +114,7 @@ def _with_relative_paths(diagnostic: Diagnostic, directory: str) -> Diagnostic:
     )
 
 
-def load_text(text: str | bytes, **options: Mapping[str, str]) -> ir.Module:
+def load_text(text: str | bytes, **options: Any) -> ir.Module:
     """Compile `text` as a.x, and return its module."""
     return load_files({"a.x": text}, **options).modules["a"]
 

@@ -46,7 +46,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if not inspect.iscoroutinefunction(function) or "loop" not in arguments:
         return None
     names = inspect.signature(function).parameters
-    run(arguments["loop"], function(**{name: arguments[name] for name in names}))
+    run(str(arguments["loop"]), function(**{name: arguments[name] for name in names}))
     return True
 
 

@@ -72,7 +72,7 @@ def filter_names(scripts: Sequence[Path], program: str) -> dict[str, str]:
 
 def messages(capture: Path, program: str, *options: str, scripts: Sequence[Path]) -> list[Pairs]:
     """Return the program's messages in order."""
-    arguments = ("-n", "-r", capture, "-T", "json", "-J", program, *options)
+    arguments = ("-n", "-r", str(capture), "-T", "json", "-J", program, *options)
     program_messages: list[Pairs] = []
     for frame in json.loads(tshark(*arguments, scripts=scripts), object_pairs_hook=list):
         layers = dict(dict(frame)["_source"])["layers"]

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+from google.protobuf.message import Message
 from h2.events import DataReceived
 
 from kvstore._generated import etcd_pb2 as pb
@@ -17,7 +18,7 @@ PREFIX_SIZE = 5
 """Size in bytes of each message's prefix: a compression flag and the message length."""
 
 
-def frame(message: Any) -> bytes:
+def frame(message: Message) -> bytes:
     """Return a message with gRPC's prefix."""
     packed = message.SerializeToString()
     return b"\0" + len(packed).to_bytes(4) + packed
@@ -28,7 +29,7 @@ def start_call(client: Http2Client, call: str, body: bytes | None) -> int:
     return client.request(f"/etcdserverpb.{call}", body, **GRPC)
 
 
-def send(client: Http2Client, stream_id: int, message: Any) -> None:
+def send(client: Http2Client, stream_id: int, message: Message) -> None:
     client.http.send_data(stream_id, frame(message))
     client.flush()
 

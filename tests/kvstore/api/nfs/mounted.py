@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from time import monotonic, sleep
 from typing import Any
 
@@ -16,9 +17,10 @@ from rpcgen_py.runtime.transport.client import connect
 from tests.kvstore.service.calls import Calls
 
 Status = nfs3.nfsstat3
+_UNCHANGED = nfs3.set_uint32_default()
 _UNCHANGED_TIME = nfs3.set_time_default(nfs3.time_how.DONT_CHANGE)
 NO_ATTRIBUTES = nfs3.sattr3(
-    *[nfs3.set_uint32_default()] * 3, nfs3.set_size3_default(), _UNCHANGED_TIME, _UNCHANGED_TIME
+    _UNCHANGED, _UNCHANGED, _UNCHANGED, nfs3.set_size3_default(), _UNCHANGED_TIME, _UNCHANGED_TIME
 )
 """Attributes that change nothing."""
 
@@ -55,6 +57,16 @@ def check_status(result: Any) -> Any:
     if result.status != Status.NFS3_OK:
         raise StatusError(result.status)
     return result
+
+
+def _is_directory(attributes: nfs3.post_op_attr) -> bool:
+    assert isinstance(attributes, nfs3.post_op_attr_TRUE)
+    return attributes.attributes.type == nfs3.ftype3.NF3DIR
+
+
+def _handle_of(created: nfs3.post_op_fh3) -> nfs3.nfs_fh3:
+    assert isinstance(created, nfs3.post_op_fh3_TRUE)
+    return created.handle
 
 
 class PatientCalls(Calls):
@@ -104,7 +116,8 @@ class MountedVolume:
         return nfs3.diropargs3(self.find(directory), name)
 
     def stat(self, file: str | nfs3.nfs_fh3) -> nfs3.fattr3:
-        return check_status(self.nfs.NFSPROC3_GETATTR(self.find(file))).obj_attributes
+        result: nfs3.GETATTR3res_NFS3_OK = check_status(self.nfs.NFSPROC3_GETATTR(self.find(file)))
+        return result.obj_attributes
 
     def entries(self, path: str = "", *, count: int = 1 << 16) -> Iterator[nfs3.entryplus3]:
         directory, cookie, verifier, eof = self.find(path), 0, bytes(8), False
@@ -120,7 +133,7 @@ class MountedVolume:
     def ls(self, path: str = "", *, count: int = 1 << 16) -> list[str]:
         """Return the names in a directory. Names of subdirectories end with a slash."""
         return [
-            entry.name + "/" * (entry.name_attributes.attributes.type == nfs3.ftype3.NF3DIR)
+            entry.name + "/" * _is_directory(entry.name_attributes)
             for entry in self.entries(path, count=count)
             if entry.name not in {".", ".."}
         ]
@@ -154,7 +167,7 @@ class MountedVolume:
             else nfs3.createhow3_UNCHECKED(mode, attributes)
         )
         arg = nfs3.CREATE3args(self.name_args(path), how)
-        return check_status(self.nfs.NFSPROC3_CREATE(arg)).resok.obj.handle
+        return _handle_of(check_status(self.nfs.NFSPROC3_CREATE(arg)).resok.obj)
 
     def write(
         self,
@@ -164,12 +177,13 @@ class MountedVolume:
         how: nfs3.stable_how = nfs3.stable_how.FILE_SYNC,
     ) -> nfs3.WRITE3resok:
         arg = nfs3.WRITE3args(self.find(file), offset, len(data), how, data)
-        return check_status(self.nfs.NFSPROC3_WRITE(arg)).resok
+        result: nfs3.WRITE3res_NFS3_OK = check_status(self.nfs.NFSPROC3_WRITE(arg))
+        return result.resok
 
     def commit(self, file: str | nfs3.nfs_fh3) -> bytes:
-        return check_status(
-            self.nfs.NFSPROC3_COMMIT(nfs3.COMMIT3args(self.find(file), offset=0, count=0))
-        ).resok.verf
+        arg = nfs3.COMMIT3args(self.find(file), offset=0, count=0)
+        result: nfs3.COMMIT3res_NFS3_OK = check_status(self.nfs.NFSPROC3_COMMIT(arg))
+        return result.resok.verf
 
     def open(self, path: str) -> nfs3.nfs_fh3:
         """Open a file as `> path` does: create or truncate it.
@@ -198,7 +212,7 @@ class MountedVolume:
 
     def mkdir(self, path: str) -> nfs3.nfs_fh3:
         arg = nfs3.MKDIR3args(self.name_args(path), NO_ATTRIBUTES)
-        return check_status(self.nfs.NFSPROC3_MKDIR(arg)).resok.obj.handle
+        return _handle_of(check_status(self.nfs.NFSPROC3_MKDIR(arg)).resok.obj)
 
     def rmdir(self, path: str) -> None:
         check_status(self.nfs.NFSPROC3_RMDIR(self.name_args(path)))
@@ -219,9 +233,11 @@ def mount(
     server: str, directory: str = "/", *, auth: Any = None, tls: TlsOptions | None = None
 ) -> Iterator[MountedVolume]:
     """Mount a directory of a node. By default, calls come from the root user of "host"."""
-    nfs, mounts, options = nfs3.NFS_V3, nfs3.MOUNT_V3, {"timeout": 30.0, "tls": tls}
+    connect_to = partial(connect, f"tcp://{server}", timeout=30.0, tls=tls)
     with (
-        connect(f"tcp://{server}", program=nfs, auth=auth or credentials(), **options) as files,
-        connect(f"tcp://{server}", program=mounts, auth=credentials(), **options) as directories,
+        connect_to(program=nfs3.NFS_V3, auth=auth or credentials()) as files,
+        connect_to(program=nfs3.MOUNT_V3, auth=credentials()) as directories,
     ):
-        yield MountedVolume(PatientCalls(nfs, files), Calls(mounts, directories), directory)
+        yield MountedVolume(
+            PatientCalls(nfs3.NFS_V3, files), Calls(nfs3.MOUNT_V3, directories), directory
+        )

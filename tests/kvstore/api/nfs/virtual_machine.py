@@ -135,7 +135,7 @@ class Guest:
                 "--absolute-names",
                 *existing_files,
             ]
-            subprocess.run(tar_command, stdout=connection, check=True)
+            subprocess.run(tar_command, stdout=connection.fileno(), check=True)
             connection.shutdown(socket.SHUT_WR)
             assert connection.recv(1) == b"", "the guest could not unpack them"
 

@@ -68,7 +68,7 @@ class EtcdCluster:
         """The options of a client with all permissions."""
         return EtcdOptions(
             endpoints=self.endpoints,
-            tls=self._authority and self._authority.client,
+            tls=None if self._authority is None else self._authority.client,
             user=self._user,
             password="secret" if self._user else "",
         )
@@ -140,7 +140,7 @@ class EtcdCluster:
     def revision(self) -> int:
         """Return the newest revision of any member."""
         answers = json.loads(self.ctl("endpoint", "status", "-w", "json"))
-        return max(answer["Status"]["header"]["revision"] for answer in answers)
+        return max(int(answer["Status"]["header"]["revision"]) for answer in answers)
 
     def metric(self, name: str, member: int = 0) -> float:
         """Return the value of a metric. `name` is a regular expression, with all of its labels."""

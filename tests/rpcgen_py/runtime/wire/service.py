@@ -9,6 +9,8 @@ Version 2 exists only so that there is more than one version.
 
 from __future__ import annotations
 
+from typing import Any
+
 from rpcgen_py.runtime.context import Context, Identity
 from rpcgen_py.runtime.errors import AuthStat
 from rpcgen_py.runtime.generated import NO_REPLY
@@ -44,7 +46,7 @@ class Sync1(CALC_V1Server):
     def ADD(self, arg: operands, context: Context) -> int:
         return _add(arg)
 
-    def MULTIPLY(self, arg: operands, context: Context) -> int:
+    def MULTIPLY(self, arg: operands, context: Context) -> Any:
         return NO_REPLY
 
 
@@ -56,7 +58,7 @@ class Async1(CALC_V1AsyncServer):
     async def ADD(self, arg: operands, context: Context) -> int:
         return _add(arg)
 
-    async def MULTIPLY(self, arg: operands, context: Context) -> int:
+    async def MULTIPLY(self, arg: operands, context: Context) -> Any:
         return NO_REPLY
 
 

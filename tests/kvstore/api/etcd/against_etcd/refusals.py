@@ -81,8 +81,9 @@ def _is_too_large(request: Any, _: AskEtcd) -> bool:
 
 
 def _changes_lock_key(request: Any, _: AskEtcd) -> bool:
-    changes = (*_parts_of_type(request, pb.PutRequest), *_deletes(request))
-    return any(change.key.startswith(b"__lock/") for change in changes)
+    keys = [put.key for put in _parts_of_type(request, pb.PutRequest)]
+    keys += [delete.key for delete in _deletes(request)]
+    return any(key.startswith(b"__lock/") for key in keys)
 
 
 def _compares_range_when_nested(request: Any, _: AskEtcd) -> bool:
@@ -92,7 +93,8 @@ def _compares_range_when_nested(request: Any, _: AskEtcd) -> bool:
 
 
 def _is_long_and_nested(request: Any, _: AskEtcd) -> bool:
-    compares, operations = (_parts_of_type(request, kind) for kind in (pb.Compare, pb.RequestOp))
+    compares = _parts_of_type(request, pb.Compare)
+    operations = _parts_of_type(request, pb.RequestOp)
     return _is_nested(request) and (
         len(compares) + len(operations) > _MAX_NESTED_PARTS
         or len({compare.key for compare in compares}) > kv.KV_TXN_MAX

@@ -122,7 +122,8 @@ class RandomRequests:
     def _key(self) -> bytes:
         if self._episode_keys and self._chance(0.5):
             return self._pick(*self._episode_keys)
-        return self._pick(*(_ODD_KEYS if self._chance(0.01) else _KEYS))
+        keys: Sequence[bytes] = _ODD_KEYS if self._chance(0.01) else _KEYS
+        return self._pick(*keys)
 
     def _key_range(self, single_share: float) -> dict[str, Any]:
         """Return `key` and `range_end`. The range may be empty, reversed or unbounded."""
