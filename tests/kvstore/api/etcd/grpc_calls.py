@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from google.protobuf.message import Message
 from h2.events import DataReceived
 
 from kvstore._generated import etcd_pb2 as pb
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
 
 GRPC = {"content-type": "application/grpc", "te": "trailers"}
 
