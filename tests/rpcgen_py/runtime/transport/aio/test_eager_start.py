@@ -87,6 +87,21 @@ def test_waiting_coroutine_becomes_a_task(loop: str, wait: Callable[[], Awaitabl
     assert run(loop, finish(handler())) == ("done", True)
 
 
+def test_handlers_can_await_the_same_future(loop: str) -> None:
+    async def main() -> list[int]:
+        running_loop = asyncio.get_running_loop()
+        starter, future = EagerStarter(running_loop), running_loop.create_future()
+
+        async def handler() -> Any:
+            return await future
+
+        tasks = await outside_of_tasks(lambda: [starter.run(handler()) for _ in range(2)])
+        running_loop.call_later(0.001, future.set_result, 7)
+        return await asyncio.gather(*tasks)
+
+    assert run(loop, main()) == [7, 7]
+
+
 def test_task_group_in_first_step_cancels_parent(loop: str) -> None:
     async def fail() -> None:
         raise LookupError("child")
