@@ -50,7 +50,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
     wait_until,
 )
 from tests.rpcgen_py.runtime.transport.service import BIG, ECHO, HOLD, SILENT, echo_of, request
-from tests.rpcgen_py.runtime.wire.messages import SUCCESS, accepted, fragment, words
+from tests.rpcgen_py.runtime.wire.messages import SUCCESS, accepted, fragment, record, words
 
 MIB = 1 << 20
 
@@ -82,6 +82,30 @@ def test_replies_to_one_way_calls_are_read(connect: Connecting) -> None:
             client.send(BIG, b"100000")
         assert invoke(client, ECHO, b"x") == b"x"
         assert len(service.seen) == 301
+
+
+def test_rest_of_a_record_is_not_taken_for_a_reply() -> None:
+    """The client reads the beginning of a record after 64 one-way calls."""
+    has_begun = threading.Event()
+
+    def echo(xid: int, data: bytes) -> bytes:
+        return record(accepted(SUCCESS, words(len(data)) + data, xid=xid))
+
+    def serve(peer: socket.socket) -> None:
+        rest = echo(0, b"fake")
+        peer.sendall(record(accepted(SUCCESS, rest, xid=0)).removesuffix(rest))
+        has_begun.set()
+        *_, last_call = (receive_call(peer) for _ in range(65))
+        xid = int.from_bytes(last_call[:4])
+        peer.sendall(echo(xid, b"fake"))
+        time.sleep(0.05)  # so that the client receives them separately
+        peer.sendall(echo(xid, b"real"))
+
+    with fake_server(serve) as address, connect(address) as client:
+        assert has_begun.wait(30)
+        for _ in range(64):
+            client.send(SILENT, b"")
+        assert invoke(client, ECHO, b"real") == b"real"
 
 
 @pytest.mark.parametrize("size", [0, MIB // 10])
