@@ -63,7 +63,7 @@ class LeaseClock:
         self._under_way = 0
         """The number of commands returned by `next_command` that are still in flight."""
         self._is_full = False
-        """True if the last command revoked as many leases as it could, so more may have expired."""
+        """True if the last command that revoked leases was full, so more may have expired."""
         self.needs_recheck = False
         """True while commands are in flight. More may be needed as soon as they are applied."""
 
@@ -78,13 +78,15 @@ class LeaseClock:
     def next_command(self, now: int, state_machine: StateMachine) -> commands.command | None:
         """Return the command to propose now, or None.
 
-        The next command follows only after `on_settled` was called, so that no lease is revoked
-        twice. If very many leases expire, the next command is returned while the previous one is
-        being applied.
+        Call `on_settled` once for each command. Otherwise time stops, and no lease expires.
         """
         elapsed_ms = self._elapsed_ms(now, state_machine)
-        # One command at a time, or two if the first one may have left expired leases.
-        if self._under_way >= 1 + self._is_full:
+        # A lease stays due until its command is applied. So without a limit, each call would
+        # propose the same leases again, and flood the log. After a full command, a second one may
+        # follow at once, because `expired_leases` returns the other leases first. An overlap does
+        # no harm: applying a command skips the leases that are gone or renewed.
+        max_under_way = 2 if self._is_full else 1
+        if self._under_way >= max_under_way:
             return None
         command = None
         # Time must advance for the other leases, however many expire.
