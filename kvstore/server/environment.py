@@ -41,7 +41,7 @@ class EnvironmentParser(OneLineErrorParser):
     def parse_with_environment(self, arguments: Sequence[str] | None) -> Namespace:
         """Parse the command line and the environment. Exit with code 2 on a usage error."""
         # This leaves out --help and --version.
-        actions = [action for action in self._actions if action.default != SUPPRESS]
+        actions = [action for action in self.arguments() if action.default != SUPPRESS]
         self._add_flag_values(actions)
         # With None in place of the defaults, only the options on the command line get a value.
         args = self.parse_args(arguments, Namespace(**{action.dest: None for action in actions}))
