@@ -85,6 +85,18 @@ def test_help_separates_tools_from_demonstrations(capsys: pytest.CaptureFixture[
     assert demonstrations == ["demonstrations:", *list(IPC_SUITE.commands)[3:]]
 
 
+def test_kvctl_lists_commands_under_headings(capsys: pytest.CaptureFixture[str]) -> None:
+    assert KVCTL.run(["--help"]) == 0
+    text = capsys.readouterr().out
+    _, _, *groups = text[: text.index("options:")].strip().split("\n\n")[:8]
+    headings, lines = zip(*(group.split(":\n") for group in groups), strict=True)
+    assert headings[:2] == ("keys", "leases and locks")
+    assert [line.split()[0] for line in "\n".join(lines).splitlines()] == list(KVCTL.commands)
+    with pytest.raises(SystemExit, match=r"^0$"):
+        KVCTL.run(["--timeout=1", "--help"])
+    assert capsys.readouterr().out == text
+
+
 def test_unknown_option_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["call", "--host", "localhost", "ADD"])
