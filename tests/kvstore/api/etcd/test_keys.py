@@ -162,6 +162,10 @@ def test_invalid_transaction_is_rejected(node: ApiNode, operations: Any, message
     assert message in error_message(node, "kv/txn", success=operations)
 
 
+def test_duplicate_in_the_branch_that_does_not_run_is_rejected(node: ApiNode) -> None:
+    assert "duplicate key" in error(node, "kv/txn", success=[READ], failure=[put(b"d/1"), DELETE])
+
+
 @pytest.mark.parametrize("depth", [32, 33, 100])
 def test_depth_of_transaction_is_limited(node: ApiNode, depth: int) -> None:
     operation: Any = READ

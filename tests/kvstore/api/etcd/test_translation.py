@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
-from kvstore.api.etcd.translation import GrpcCode, error_for_result
+from kvstore.api.etcd.translation import GrpcCode, add_items, error_for_result, fill_item
 from rpcgen_py.runtime.context import Identity, Peer
 
 
@@ -29,3 +30,11 @@ def test_unavailable_errors_match_etcd(code: int, executed: int, text: str) -> N
         kv.kv_put_result_default(code, error), Identity(flavor=0, peer=Peer("tcp"))
     )
     assert (api_error.code, str(api_error)) == (GrpcCode.UNAVAILABLE, f"etcdserver: {text}")
+
+
+def test_range_and_single_item_have_the_same_fields() -> None:
+    item = kv.kv_item(b"k", b"v", create_revision=1, mod_revision=2, key_version=3, lease=1 << 63)
+    single, response = pb.KeyValue(), pb.RangeResponse()
+    fill_item(single, item)
+    add_items(response.kvs, [item])
+    assert list(response.kvs) == [single]
