@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from kvstore._generated import kv
     from kvstore.item import Item
 
@@ -39,7 +41,7 @@ class DeleteResult(NamedTuple):
 class RangePage(NamedTuple):
     """One page of a range at `revision`. If `more` is true, the next page begins at `next`."""
 
-    items: tuple[Item, ...]
+    items: Sequence[Item]
     revision: int
     more: bool
     next: kv.kv_page
