@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from typing import Any
+from unittest.mock import Mock
 from urllib.parse import unquote
 
 import pytest
 from h2.events import TrailersReceived
 
 from kvstore._generated import etcd_pb2 as pb
+from kvstore.api.etcd.grpc_api import _GrpcStream
 from kvstore.api.etcd.translation import GrpcCode
 from tests.kvstore.api.etcd.grpc_calls import GRPC, PREFIX_SIZE, frame, receive, send, start_call
 from tests.kvstore.api.etcd.nodes import ApiNode, metric
@@ -186,3 +190,18 @@ async def test_stopping_node_ends_streams_as_unavailable(node: ApiNode) -> None:
         for stream_id in (watch_stream, *idle):
             last = await client.wait_for(TrailersReceived, stream_id)
             assert text(dict(last.headers))["grpc-status"] == str(int(GrpcCode.UNAVAILABLE))
+
+
+async def test_pushed_messages_are_sent_together_and_in_order() -> None:
+    sent: list[bytes] = []
+    stream = _GrpcStream(Mock(send=sent.append))
+    a, b, c = (pb.WatchResponse(watch_id=number) for number in (1, 2, 3))
+    large = pb.WatchResponse(cancel_reason="x" * 20_000)
+    stream.push(a.SerializeToString())
+    stream.push(b.SerializeToString())
+    stream.send(c.SerializeToString())
+    stream.push(large.SerializeToString())
+    stream.push(a.SerializeToString())
+    assert sent == [frame(a) + frame(b), frame(c), frame(large)]
+    await asyncio.sleep(0)
+    assert sent[3:] == [frame(a)]
