@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import Any
 from unittest.mock import Mock
 from urllib.parse import unquote
 

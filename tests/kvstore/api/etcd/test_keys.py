@@ -163,7 +163,8 @@ def test_invalid_transaction_is_rejected(node: ApiNode, operations: Any, message
 
 
 def test_duplicate_in_the_branch_that_does_not_run_is_rejected(node: ApiNode) -> None:
-    assert "duplicate key" in error(node, "kv/txn", success=[READ], failure=[put(b"d/1"), DELETE])
+    failure = [put(b"d/1"), DELETE]
+    assert "duplicate key" in error_message(node, "kv/txn", success=[READ], failure=failure)
 
 
 @pytest.mark.parametrize("depth", [32, 33, 100])
