@@ -43,13 +43,13 @@ DIRECTORY_NUMBERS = count()
 FREEZING_NODE = """
 import os, signal, sys, kvstore.entry_points
 from kvstore.api.nfs import late_calls, store
-call_service = store._call_service
-async def freeze_and_call(procedure, arg, caller):
+transact = store._transact
+async def freeze_and_call(service, arg, caller):
     if isinstance(caller, late_calls.ArrivedCall) and os.path.exists({flag!r}):
         os.remove({flag!r})
         os.kill(os.getpid(), signal.SIGSTOP)
-    return await call_service(procedure, arg, caller)
-store._call_service = freeze_and_call
+    return await transact(service, arg, caller)
+store._transact = freeze_and_call
 sys.exit(kvstore.entry_points.kvd())
 """
 """A node that freezes after all its checks of a change, if the file `flag` exists."""

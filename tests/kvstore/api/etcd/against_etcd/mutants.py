@@ -15,7 +15,7 @@ from kvstore.service.event_feed import EventBatch, revision_of
 from tests.simulation.mutants import replaces
 
 
-@replaces("kvstore.mvcc.store.to_int64")
+@replaces("kvstore.mvcc.compares.to_int64")
 def _keep_unsigned(_: Any, number: int) -> int:
     return number
 
