@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.storage.errors import DiskFullError, is_disk_full
 from kvstore.storage.segment_format import SegmentHeader, pack_segment_header
+from kvstore.storage.vfs import repeat_if_deleted
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -41,18 +42,23 @@ class Preallocator:
 
     def prepare(self) -> None:
         """Create a spare segment if there is none. Raises `DiskFullError`, `OSError`."""
-        with self._lock:
+        # If the directory is deleted meanwhile, the log must stay usable, and it needs no spare.
+        with self._lock, suppress(FileNotFoundError):
             if self.spare is None:
                 self.spare = self._create_file(self.size, is_spare=True)
 
     def start_segment(self, header: SegmentHeader) -> tuple[Path, File]:
         """Turn the spare segment, or a new one, into the one described by `header`.
 
-        A spare that is too small or was deleted is not used.
+        A spare that is too small or was deleted is not used. If the file or its directory is
+        deleted during this call, both are created again.
 
         Raises `DiskFullError`, after which nothing has changed, and `OSError`, after which the
         state of the directory is unknown.
         """
+        return repeat_if_deleted(lambda: self._start_segment(header))
+
+    def _start_segment(self, header: SegmentHeader) -> tuple[Path, File]:
         path = self._directory / header.name
         with self._lock:
             file, self.spare = self.spare, None

@@ -212,6 +212,8 @@ class FaultyDisk:
 
     def rename(self, old: Path, new: Path) -> None:
         self.step()
+        if old not in self._names:
+            raise FileNotFoundError(errno.ENOENT, "no such file", str(old))
         self._change_names({old: None, new: self._names[old]})
 
     def remove(self, path: Path) -> None:
