@@ -45,6 +45,12 @@ def check_changes_once(command: Any, service: Any, request: Any) -> Any:
     return command(service, request)
 
 
+@replaces("kvstore.engine.etcd.sessions.EtcdSessions.run_once")
+def leave_no_receipt(_run_once: Any, _self: Any, _origin: Any, txn: Any, send: Any, _: Any) -> Any:
+    """Send a change in a session to etcd like any other."""
+    return send(txn)
+
+
 def main(rule: str, program: str, *arguments: str) -> int:
     with pytest.MonkeyPatch.context() as patch:
         # A function decorated with `replaces` installs itself in place of the original.

@@ -254,6 +254,26 @@ class LeaseClient(Recorder):
             raise AssertionError(f"lease {lease} does not expire")
 
 
+class Incrementer(Worker):
+    """A client that counts in the key `name`. A lost or doubled change is one of its `failures`."""
+
+    pause = CALL_INTERVAL
+
+    def work(self) -> None:
+        count = stored = 0
+
+        def increment(value: bytes | None) -> str:
+            nonlocal stored
+            stored = int((value or b"0").split()[0]) + 1
+            return f"{stored} {self.name}"  # unlike all values of other clients
+
+        with kvstore.connect(self._servers, timeout=TIMEOUT) as store:
+            while not self._stopped.wait(self.pause):
+                count += 1
+                store.update(self.name, increment)
+                assert stored == count, f"{count} increments gave {stored}"
+
+
 class ForegroundWriter(Recorder):
     """A client that changes all keys when you call `put_all`. Its thread is never started."""
 

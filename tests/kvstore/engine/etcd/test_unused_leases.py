@@ -1,0 +1,80 @@
+"""Leases that end with their last key, in a real etcd."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import kvstore
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
+from kvstore.config import EngineConfig
+from kvstore.engine.etcd import unused_leases
+from kvstore.engine.etcd.client import TIME_TO_LIVE, EtcdClient, EtcdMethod
+from kvstore.engine.etcd.engine import EtcdEngine
+from kvstore.mvcc.command_results import LeaseRevoked, RequestError
+from tests.kvstore.changes import as_command, delete, grant, put, put_op, revoke, single, txn
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.engine.etcd.fake_client import soon
+
+STEPS = ("read", "first check", "seal", "second check", "revocation")
+"""The calls of etcd that end a lease."""
+
+
+def new_engine(client: EtcdClient) -> EtcdEngine:
+    return EtcdEngine(client, "/kv/", EngineConfig(node_id=1), address="")
+
+
+@pytest.mark.parametrize("step", range(len(STEPS)), ids=STEPS)
+@pytest.mark.parametrize("in_txn", [False, True])
+async def test_put_at_other_node_is_refused_or_kept(
+    etcd: EtcdCluster, step: int, in_txn: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another node puts a key with an empty lease, just before one of the steps."""
+    lease = kv.KV_LEASE_OF_KEYS + 2 * step + in_txn
+    client, other_client = EtcdClient(etcd.options), EtcdClient(etcd.options)
+    engine, other = new_engine(client), new_engine(other_client)
+    for change in grant(lease, 600_000), put(b"old", lease=lease), delete(single(b"old")):
+        await engine.propose(as_command(change), soon())
+    change = txn(put_op(b"new", lease=lease)) if in_txn else put(b"new", lease=lease)
+    calls, errors = [], []
+
+    async def call(method: EtcdMethod[Any], request: Any, deadline: float) -> Any:
+        calls.append(method)
+        if len(calls) == step + 1:
+            try:
+                await other.propose(as_command(change, session=lease * in_txn, sequence=1), soon())
+            except RequestError as error:
+                errors.append(error.code)
+        return await other_client.call(method, request, deadline)
+
+    monkeypatch.setattr(client, "call", call)
+    monkeypatch.setattr(unused_leases, "STEP_TIMEOUT", 60.0)
+    await engine._unused_leases._check({lease: b"/kv/old"})  # noqa: SLF001 (or else wait a second)
+    if step > STEPS.index("seal"):
+        assert errors == [kv.KV_LEASE_UNKNOWN]
+        request = pb.LeaseTimeToLiveRequest(ID=lease)
+        assert (await other_client.call(TIME_TO_LIVE, request, soon())).TTL < 0
+    else:  # a seal is not a client's key
+        revoked = (await other.propose(as_command(revoke(lease)), soon())).result
+        assert isinstance(revoked, LeaseRevoked)
+        assert (errors, revoked.count) == ([], 1)
+
+
+@pytest.mark.slow
+async def test_overwrites_leave_few_leases(etcd: EtcdCluster) -> None:
+    async def overwrite(store: kvstore.AsyncStore, key: str) -> None:
+        for _ in range(50):
+            await store.put(key, "", ttl=3600)
+
+    def count_leases() -> int:
+        return int(etcd.ctl("lease", "list").split()[1])
+
+    with EtcdKvd(etcd) as node:
+        async with kvstore.connect_async(node.server, timeout=60) as store, asyncio.timeout(120):
+            await asyncio.gather(*(overwrite(store, f"ttl/{number}") for number in range(30)))
+            while await asyncio.to_thread(count_leases) > 30:  # noqa: ASYNC110 (they are etcd's)
+                await asyncio.sleep(0.2)
+            assert await store.count(prefix="ttl/") == 30
