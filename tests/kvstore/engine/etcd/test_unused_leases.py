@@ -78,3 +78,20 @@ async def test_overwrites_leave_few_leases(etcd: EtcdCluster) -> None:
             while await asyncio.to_thread(count_leases) > 30:  # noqa: ASYNC110 (they are etcd's)
                 await asyncio.sleep(0.2)
             assert await store.count(prefix="ttl/") == 30
+
+
+async def test_grants_wait_while_checks_are_behind(
+    etcd: EtcdCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(unused_leases, "MAX_DUE", 1)
+    engine, lease = new_engine(EtcdClient(etcd.options)), kv.KV_LEASE_OF_KEYS + 100
+    for change in grant(lease, 600_000), put(b"behind", lease=lease), grant(100):
+        await engine.propose(as_command(change), soon())
+    next_grant = asyncio.create_task(engine.propose(as_command(grant(lease + 1)), soon(600)))
+    await asyncio.wait([next_grant], timeout=0.2)
+    assert not next_grant.done()
+    await engine.start()
+    try:
+        await asyncio.wait_for(next_grant, 60)
+    finally:
+        await engine.stop()
