@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
-from kvstore._generated.kv import KV_WANT_NAMESPACES
+from kvstore._generated.kv import KV_WANT_COUNT, KV_WANT_NAMESPACES
 from kvstore.client import reads
 from kvstore.client._generated.store import Store
 from kvstore.client.outages import NO_RETRY, retry_after_outages
@@ -26,6 +26,11 @@ R = TypeVar("R")
 class LowLevelStore(Store):
     """A store that also makes calls for which the library has no method."""
 
+    @property
+    def cluster_id(self) -> int:
+        """The id of the cluster that has replied, or 0 before the first reply."""
+        return self._driver.runner.cluster_id
+
     def run(self, call: StoreCall[R], retry_until: float = NO_RETRY) -> R:
         """Run a `StoreCall` built by one of the `kvstore.client` modules.
 
@@ -34,6 +39,12 @@ class LowLevelStore(Store):
         runner = self._driver.runner
         attempt = partial(runner.run, call, self.timeout)
         return self._driver.drive(retry_after_outages(runner, attempt, retry_until))
+
+    def newest_revision(
+        self, keys: kv_key_range, freshness: Freshness = FRESHNESS["linearizable"]
+    ) -> int:
+        """Return the cluster's revision. You need only the right to read `keys`."""
+        return self.run(reads.page(reads.range_op(keys, want=KV_WANT_COUNT), freshness)).revision
 
     def namespaces(
         self,

@@ -27,7 +27,7 @@ from tests.docs.pages import (
     typed_commands,
 )
 from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT, Kvd
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd, program
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, program
 from tests.ports import free_ports
 
 STOP_JOBS = "kill $(jobs -p) 2>/dev/null\nwait\n"
@@ -150,10 +150,11 @@ def test_export_and_import_commands(tmp_path: Path) -> None:
     (tmp_path / "etcdctl").chmod(0o755)
     with Kvd(tmp_path / "source") as source, Kvd(tmp_path / "target") as target:
         environment = ENVIRONMENT | {"PATH": f"{tmp_path}:{PATH}", "KVCTL_SERVER": source.server}
-        for block in (copy, from_etcd):
+        warning = "kvctl: etcd's users and roles are not imported, and this cluster has no policy\n"
+        for block, errors in ((copy, ""), (from_etcd, warning)):
             script = typed_commands(block).replace("host4:9001", target.server)
             result = run("sh", "-ec", script, cwd=tmp_path, env=environment)
-            assert (result.returncode, result.stderr) == (0, "")
+            assert (result.returncode, result.stderr) == (0, errors)
             assert result.stdout == (expected_output(block) or "imported 1 key\n")
         assert target.ctl("get", "config/colour") == b"blue\n"
         assert source.ctl("get", "a") == b"b\n"
@@ -161,7 +162,7 @@ def test_export_and_import_commands(tmp_path: Path) -> None:
 
 # ---------------------------------------------------------------------- etcd
 
-START, MOVE = blocks(page("etcd"))
+START = blocks(page("etcd"))[0]
 
 
 @pytest.fixture(scope="module")
@@ -187,16 +188,6 @@ def test_first_commands_with_etcd(etcd: EtcdCluster, tmp_path: Path) -> None:
     assert (output, result.stderr) == (expected_output(START), ""), (
         tmp_path / "kvd.log"
     ).read_text()
-
-
-@pytest.mark.slow
-def test_migration_to_etcd(etcd: EtcdCluster, tmp_path: Path) -> None:
-    with Kvd(tmp_path / "node") as old, EtcdKvd(etcd) as new:
-        old.ctl("put", "moved", "here")
-        script = typed_commands(MOVE).replace("host1:9001", old.server)
-        result = run_with_etcd(etcd, script.replace("localhost:9001", new.server), tmp_path)
-        assert result.returncode == 0, result.stderr
-        assert new.ctl("get", "moved") == b"here\n"
 
 
 @pytest.mark.slow

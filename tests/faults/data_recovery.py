@@ -162,27 +162,29 @@ RUNBOOKS = {
     "some keys of a snapshot": Runbook(
         """
         kvctl snapshot save backup
-        kvctl snapshot restore backup --dir old
+        kvctl snapshot restore backup --dir old --members 1@localhost:9001 --bump-revision=1000000
         kvd --data-dir=old/node-1 --listen=unix://$PWD/old/socket &
-        kvctl --server=unix://$PWD/old/socket export | kvctl --server={other} import -
+        kvctl --server=unix://$PWD/old/socket export > keys.jsonl
+        kvctl --server={other} import - --allow-lower-revisions --ignore-policy < keys.jsonl
         """,
         result="{other}",
         keeps_leases=False,
     ),
     "export of a revision": Runbook(
-        "kvctl export --rev={revision} | kvctl --server={other} import -",
+        "kvctl export --rev={revision} | kvctl --server={other} import - --allow-lower-revisions",
         result="{other}",
         keeps_leases=False,
     ),
     "move to etcd, backup there, and move back": Runbook(
         """
         kvctl export --output keys.jsonl
-        kvctl --server={etcd} import keys.jsonl
+        kvctl --server={etcd} import keys.jsonl --allow-lower-revisions
         kvctl --server={etcd} snapshot save backup
         {etcdutl} snapshot restore backup --data-dir=restored
         etcd --data-dir=restored &
         kvd --engine=etcd://localhost:2379 --port={port} --listen={host} &
-        kvctl --server={host}:{port} export | kvctl --server={other} import -
+        kvctl --server={host}:{port} export --output back.jsonl
+        kvctl --server={other} import back.jsonl --allow-lower-revisions
         """,
         result="{other}",
         keeps_leases=False,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.data_files import read_records
+from kvstore.cli.data_files import read_file
 from kvstore.cli.output import as_json
 from tests.recorded.cluster import load_history
 from tests.recorded.versions import for_each_version
@@ -17,7 +17,10 @@ pytestmark = pytest.mark.core
 @for_each_version
 def test_recorded_export_is_readable(files: Path) -> None:
     with (files / "cluster/export.jsonl").open("rb") as file:
-        items = [tuple(map(as_json, (r.namespace, r.key, r.value))) for r in read_records(file)]
+        origin, records = read_file(file)
+        items = [tuple(map(as_json, (r.namespace, r.key, r.value))) for r in records]
+    assert origin.cluster_id
+    assert origin.revision
     newest = {state["namespace"]: state["items"] for state in load_history(files)}
     expected = [
         (namespace, item["key"], item["value"])

@@ -1,0 +1,97 @@
+"""The policy and the revision of a cluster, which `kvctl export` saves and `import` compares."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from shlex import quote
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.connections import open_admin_as_user
+from kvstore.cli.data_files import ImportFileError
+from kvstore.cli.output import print_message
+from kvstore.client import reads
+from kvstore.client.validation import key_range
+from kvstore.errors import PermissionDeniedError
+
+if TYPE_CHECKING:
+    import argparse
+
+    from kvstore.cli.data_files import Origin
+    from kvstore.cli.store import LowLevelStore
+
+REVISION_MARGIN: Final = 1_000_000
+"""Extra revisions to skip, for locks that the old cluster has given out since the export."""
+
+
+def read_cluster_policy(store: LowLevelStore, options: argparse.Namespace) -> str | bool:
+    """Return the policy's text, False if there is no policy, or True if it is hidden from you."""
+    with suppress(PermissionDeniedError):  # only a policy denies the status
+        properties = {item.name: item.value for item in store.run(reads.status()).status.properties}
+        if properties.get("policy_revision", "0") == "0":
+            return False
+    with suppress(PermissionDeniedError), open_admin_as_user(options) as node:
+        if node.whoami().is_operator:  # ask first, since a node logs each denied call
+            return node.policy().text
+    return True
+
+
+def check_target(
+    origin: Origin, store: LowLevelStore, key: bytes, options: argparse.Namespace
+) -> None:
+    """Raise `ImportFileError` if an import would lose the policy, or let revisions go back.
+
+    The user must be allowed to read `key`. Also raises `KvError`.
+    """
+    if origin.revision is None and origin.policy is False:
+        return
+    revision = store.newest_revision(key_range(key))
+    needed_revision = origin.newest_revision or origin.revision or 0
+    problems = []
+    checks_policy = origin.policy is not False and not options.ignore_policy
+    if checks_policy and (problem := _policy_problem(origin, store, options)):
+        problems.append(f"{problem}; to import anyway, add --ignore-policy")
+    if revision < needed_revision and not options.allow_lower_revisions:
+        problems.append(
+            f"revisions and fencing numbers would go back from {needed_revision} to {revision}; "
+            "raise this cluster's revision with snapshot restore "
+            f"--bump-revision={needed_revision + REVISION_MARGIN} (the steps are under 'Moving' in "
+            "docs/operations/etcd.md); if no program remembers the old numbers, add "
+            "--allow-lower-revisions"
+        )
+    if problems:
+        raise ImportFileError(". Also, ".join(problems))
+
+
+def _policy_problem(origin: Origin, store: LowLevelStore, options: argparse.Namespace) -> str:
+    """Return why the keys may lose their protection and what to do, or "" if they keep it."""
+    policy = read_cluster_policy(store, options)
+    if origin.policy is None:
+        if policy is False:
+            print_message("etcd's users and roles are not imported, and this cluster has no policy")
+        return ""
+    # If keys return to their own cluster, its current policy is the right one.
+    if policy is not False and origin.cluster_id == f"{store.cluster_id:016x}":
+        return ""
+    if origin.policy is True:
+        state = "has none" if policy is False else "may have another one"
+        return (
+            f"the keys had a policy that is not in the export, and this cluster {state}; export "
+            "them again with --cluster-key-file"
+        )
+    if policy is True:
+        return (
+            "the keys had a policy, and this cluster may have another one; to compare them, add "
+            "--cluster-key-file"
+        )
+    if policy == origin.policy:
+        return ""
+    command = (
+        f"save the export as FILE, and run kvctl --server={quote(options.server)} policy set FILE"
+        if options.file == "-"
+        else f"run kvctl --server={quote(options.server)} policy set {quote(options.file)}"
+    )
+    return (
+        f"the keys had a policy, but here anyone could read and change them; {command}"
+        if policy is False
+        else f"the keys had another policy than this cluster; to replace the cluster's, {command}"
+    )
