@@ -51,6 +51,18 @@ def leave_no_receipt(_run_once: Any, _self: Any, _origin: Any, txn: Any, send: A
     return send(txn)
 
 
+@replaces("kvstore.engine.etcd.hot_keys.EtcdHotKeys.apply")
+def keep_changed_keys(apply: Any, self: Any, _changes: Any) -> None:
+    """Follow the revisions of etcd, but leave the keys that they change in the shared memory."""
+    apply(self, [])
+
+
+@replaces("kvstore.engine.etcd.engine.EtcdEngine._check_policy")
+async def assume_etcd_is_unchanged(check_policy: Any, engine: Any) -> Any:
+    """Renew the age of the shared memory without asking etcd for its revision."""
+    return engine.hot_keys.revision or await check_policy(engine)
+
+
 def main(rule: str, program: str, *arguments: str) -> int:
     with pytest.MonkeyPatch.context() as patch:
         # A function decorated with `replaces` installs itself in place of the original.

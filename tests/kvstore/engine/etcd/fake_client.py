@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from kvstore._generated import etcd_pb2 as pb
@@ -19,17 +19,26 @@ class FakeClient:
 
     def __init__(self, *responses: pb.WatchResponse) -> None:
         self.responses = responses
-        self.connection_number = 0
+        self.open_streams = self.progress_requests = 0
         self.requests: list[pb.WatchCreateRequest] = []
 
-    def stream(self, _: object, request: pb.WatchRequest) -> AsyncIterator[pb.WatchResponse]:
-        self.requests.append(request.create_request)
-        return self._respond()
-
-    async def _respond(self) -> AsyncIterator[pb.WatchResponse]:
-        for response in self.responses:
-            yield response
-        await asyncio.Event().wait()
+    async def stream(
+        self,
+        _: object,
+        request: pb.WatchRequest,
+        more: Callable[[], AsyncIterator[pb.WatchRequest]] | None = None,
+    ) -> AsyncIterator[pb.WatchResponse]:
+        requests = None if more is None else more()
+        self.requests.append((await anext(requests) if requests else request).create_request)
+        self.open_streams += 1
+        try:
+            for response in self.responses:
+                yield response
+            while requests and await anext(requests):
+                self.progress_requests += 1
+            await asyncio.Event().wait()
+        finally:
+            self.open_streams -= 1
 
 
 def response(revision: int, *events: pb.Event, **fields: Any) -> pb.WatchResponse:
