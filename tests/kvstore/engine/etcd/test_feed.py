@@ -136,7 +136,7 @@ def test_policy_holds_for_hot_keys(etcd: EtcdCluster) -> None:
         def is_denied() -> bool:
             try:
                 store.get("secret", consistency="serializable", max_age=TIMEOUT)
-            except errors.AccessDeniedError:
+            except errors.PermissionDeniedError:
                 return True
             return False
 
