@@ -34,8 +34,9 @@ class FakeClient:
         try:
             for response in self.responses:
                 yield response
-            while requests and await anext(requests):
-                self.progress_requests += 1
+            if requests is not None:
+                async for _request in requests:
+                    self.progress_requests += 1
             await asyncio.Event().wait()
         finally:
             self.open_streams -= 1
