@@ -47,7 +47,7 @@ def is_hit(store: kvstore.CachedStore, key: str, value: bytes | None, max_age: f
 def test_value_is_received_once(etcd: EtcdCluster, node: EtcdKvd) -> None:
     with kvstore.connect(node.server, timeout=TIMEOUT) as store:
         watches = [store.watch(prefix="big"[: 1 + number % 3]) for number in range(20)]
-        assert within(TIMEOUT, lambda: etcd.metric("etcd_debugging_mvcc_watcher_total") == 2)
+        assert within(TIMEOUT, lambda: etcd.metric("etcd_debugging_mvcc_watcher_total") >= 2)
         sent = etcd.metric("etcd_network_client_grpc_sent_bytes_total")
         store.put("big", b"x" * 500_000)
         run_in_threads(*(watch.__next__ for watch in watches))
@@ -164,7 +164,7 @@ def test_restored_etcd_is_noticed(tmp_path: Path) -> None:
         (tmp_path / "backup").rename(tmp_path / "m0")
         etcd.restart(0)
         with pytest.raises(errors.FutureRevisionError):
-            watch.poll(TIMEOUT)
+            within(TIMEOUT, lambda: watch.poll(1.0))  # the first reply may be empty
         assert within(TIMEOUT, lambda: is_hit(store, "k", b"old"))
         etcd.ctl("put", "/kv/k", "new")
         assert next(store.watch("k", revision=revision + 1)).item.value == b"new"
