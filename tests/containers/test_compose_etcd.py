@@ -26,6 +26,7 @@ ADDRESS = re.compile(r"\b(0\.0\.0\.0|(?:etcd|kvd)\d):(\d+)")
 
 def test_containers_advertise_their_names() -> None:
     members = [name for name, service in SERVICES.items() if "etcd" in service["image"]]
+    first_endpoints: list[str] = []
     for name, service in SERVICES.items():
         assert service["hostname"] == name
         assert {volume.split(":")[0] for volume in service["volumes"]} <= set(FILE["volumes"])
@@ -33,7 +34,9 @@ def test_containers_advertise_their_names() -> None:
             continue
         node = service_options(service)
         assert node.etcd is not None
-        assert node.etcd.endpoints == tuple(f"{member}:2379" for member in members)
+        assert sorted(node.etcd.endpoints) == [f"{member}:2379" for member in members]
+        assert node.etcd.endpoints[0] not in first_endpoints
+        first_endpoints.append(node.etcd.endpoints[0])
         assert node.advertise == f"{name}:{node.listen[0].port}"
         assert service["ports"] == [f"127.0.0.1:{node.listen[0].port}:{node.listen[0].port}"]
 

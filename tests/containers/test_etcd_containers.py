@@ -69,6 +69,24 @@ def test_documented_commands_work(containers: Containers) -> None:
     assert within(60, lambda: {containers.health(f"kvd{n}") for n in (1, 2)} == {"healthy"})
 
 
+def test_change_reaches_all_containers(containers: Containers) -> None:
+    assert within(60, lambda: put(containers, "before"))
+    for writer, reader in (("kvd1", "kvd2"), ("kvd2", "kvd1")):
+        output = containers.inside(writer, "kvctl", "--timeout=20", "put", "copied", writer)
+        assert output.startswith("OK (replicated by etcd, revision ")
+        assert containers.inside(reader, "kvctl", "--timeout=20", "get", "copied") == f"{writer}\n"
+    # A serializable read returns the member's own copy.
+    get = "etcdctl", "get", "--consistency=s", "--print-value-only", "/kv/copied"
+    for member in ("etcd1", "etcd2", "etcd3"):
+        assert within(60, lambda member=member: containers.inside(member, *get) == "kvd2\n")
+
+
+def test_nodes_begin_with_different_members(containers: Containers) -> None:
+    for number in (1, 2):
+        status = containers.inside(f"kvd{number}", "kvctl", "--timeout=20", "status")
+        assert f"etcd_endpoints: etcd{number}:2379," in status
+
+
 def test_containers_have_cluster_key(containers: Containers) -> None:
     for service in ("kvd1", "kvd2"):
         # Only operators may compare the data, and they need the key.
