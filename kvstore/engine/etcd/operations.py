@@ -40,13 +40,22 @@ class EtcdOperations:
         """Return the states of the members in `--engine` that answer soon, by their addresses."""
         now, endpoints = asyncio.get_running_loop().time(), self._client.endpoints
         deadline = now + (call.wait_deadline - now) / 4  # leave time for the next call
-        calls = (self._client.call(STATUS, pb.StatusRequest(), deadline, at) for at in endpoints)
+        calls = (self._state(deadline, endpoint) for endpoint in endpoints)
         replies = await asyncio.gather(*calls, return_exceptions=True)
         return {
             endpoint: reply
             for endpoint, reply in zip(endpoints, replies, strict=True)
             if isinstance(reply, pb.StatusResponse)
         }
+
+    async def _state(self, deadline: float, endpoint: str) -> pb.StatusResponse:
+        state = await self._client.status(deadline, endpoint)
+        if self._client.is_status_denied:
+            metrics = await self._client.metrics(deadline, endpoint)
+            state.leader = state.header.member_id if metrics.get("server_is_leader") == "1" else 0
+            state.raftTerm = state.header.raft_term
+            state.raftAppliedIndex = int(float(metrics.get("server_proposals_applied_total", 0)))
+        return state
 
     async def list_members(self, call: Any) -> admin.admin_members_result:
         """Return the members of etcd. One counts as reachable if it answers this node."""
@@ -68,6 +77,8 @@ class EtcdOperations:
 
     async def move_leader(self, call: Any) -> admin.admin_move_leader_result:
         """Transfer leadership to a member, by default to the one with the most log entries."""
+        if self._client.is_status_denied:  # raise etcd's own error
+            await self._client.call(STATUS, pb.StatusRequest(), call.wait_deadline)
         states = await self._states(call)
         indices = {
             state.header.member_id: state.raftAppliedIndex

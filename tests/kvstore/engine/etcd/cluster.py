@@ -20,10 +20,12 @@ import pytest
 
 from kvstore.engine.etcd import EtcdOptions
 from tests.certificates import Authority
-from tests.kvstore.cluster import Cluster, Kvd, fetch, freeze, rotate_servers
+from tests.kvstore.cluster import ROOT, Cluster, Kvd, fetch, freeze, rotate_servers
 from tests.ports import free_ports
 
 READY_WITHIN = 60.0
+
+PAGE = ROOT / "docs/operations/etcd.md"
 
 _PORTS = 3  # for each member: clients, peers, /health
 
@@ -39,9 +41,9 @@ def program(name: str) -> str:
 class EtcdCluster:
     """A cluster whose members are numbered from 0, like `endpoints`.
 
-    With an `authority`, clients need TLS and a certificate. `user` is an administrator with the
-    password "secret"; "" turns authentication off. Every member is started with `flags`, from
-    `executable` if you give one.
+    With an `authority`, clients need TLS and a certificate. `user` turns authentication on, and
+    is the account of clients and nodes: "kvd", which the commands of `PAGE` create, or "root".
+    Every member is started with `flags`, from `executable` if you give one.
     """
 
     def __init__(
@@ -65,13 +67,23 @@ class EtcdCluster:
 
     @property
     def options(self) -> EtcdOptions:
-        """The options of a client with all permissions."""
+        """The options of a client."""
         return EtcdOptions(
             endpoints=self.endpoints,
             tls=None if self._authority is None else self._authority.client,
             user=self._user,
             password="secret" if self._user else "",
         )
+
+    def login_options(self) -> tuple[str, ...]:
+        """Return the options with which kvd logs in."""
+        if not self._user:
+            return ()
+        lines = [f'user = "{self._user}"', 'password = "secret"']
+        if tls := self.options.tls:
+            lines += [f'tls-{name} = "{getattr(tls, name)}"' for name in ("ca", "cert", "key")]
+        (file := self._directory / "login.toml").write_text("\n".join(lines))
+        return (f"--etcd-login={file}",)
 
     def __enter__(self) -> Self:
         try:
@@ -156,7 +168,7 @@ class EtcdCluster:
             tls = self._authority.client
             flags += [f"--cacert={tls.ca}", f"--cert={tls.cert}", f"--key={tls.key}"]
         if self._user:
-            flags.append(f"--user={self._user}:secret")
+            flags.append("--user=root:secret")
         done = subprocess.run(
             [program("etcdctl"), *flags, *words],
             env=os.environ | {"ETCDCTL_API": "3"},
@@ -190,6 +202,7 @@ class EtcdCluster:
                     f"--listen-metrics-urls=http://127.0.0.1:{health}",
                     f"--initial-cluster={','.join(peers)}",
                     "--logger=zap",
+                    "--bcrypt-cost=4",  # logins are faster
                     *tls,
                     *self._flags,
                 ],
@@ -212,9 +225,11 @@ class EtcdCluster:
 
     def _enable_authentication(self) -> None:
         user, self._user = self._user, ""
-        self.ctl("user", "add", f"{user}:secret")
+        self.ctl("user", "add", "root:secret")
         self.ctl("role", "add", "root")
-        self.ctl("user", "grant-role", user, "root")
+        self.ctl("user", "grant-role", "root", "root")
+        for line in re.findall(r"^etcdctl (.*)", PAGE.read_text(), re.MULTILINE):
+            self.ctl(*line.split())
         self.ctl("auth", "enable")
         self._user = user
 
@@ -229,7 +244,7 @@ class EtcdKvd(Kvd):
     quick_settings: ClassVar[dict[str, float]] = {}
 
     def __init__(self, etcd: EtcdCluster, *options: str, port: int = 0) -> None:
-        super().__init__(Path(), *options, port=port)
+        super().__init__(Path(), *etcd.login_options(), *options, port=port)
         self.etcd = etcd
 
     @property
