@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from kvstore._generated import kv
-from tests.kvstore.changes import operation, single
+from tests.kvstore.changes import operation, range_op, single
 from tests.kvstore.service.calls import header
 
 _KEYS = b"a a\0 a/ a/b a/c a0 b b\xff \0 \xff \xff\xff c ~ /".split()
@@ -93,13 +93,15 @@ class RandomCalls(Random):
         return kv.kv_delete_op(keys, self.choice((0, kv.KV_PREVIOUS)))
 
     def _range(self, *, in_txn: bool = True) -> kv.kv_range_op:
+        if self._chance(0.01 if in_txn else 0.05):  # all at once, because their order differs
+            return range_op(want=kv.KV_WANT_NAMESPACES, revision=self._revision(0.15))
         is_continued = self._chance(0.03 if in_txn else 0.15)
         want = self.choice((kv.KV_WANT_ITEMS, kv.KV_WANT_ITEMS, kv.KV_WANT_KEYS, kv.KV_WANT_COUNT))
         return kv.kv_range_op(
             keys=self._keys(),
             revision=self._revision(0.15),
             limit=self.choice((0, 0, 1, 2, 5)),
-            want=kv.KV_WANT_NAMESPACES if self._chance(0.01 if in_txn else 0.05) else want,
+            want=want,
             sort=kv.KV_SORT_KEY if is_continued or self._chance(0.3) else self.randrange(5),
             descending=self._chance(0.3),
             min_create_revision=self._revision(0.07),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pprint import pformat
 from typing import Any
 
@@ -11,7 +12,13 @@ from msgspec import Struct, structs
 
 from kvstore._generated import kv
 from tests.kvstore.engine.etcd.both_engines.calls import Call, RandomCalls
-from tests.kvstore.engine.etcd.both_engines.excuses import EXCUSES, Answer, Difference
+from tests.kvstore.engine.etcd.both_engines.excuses import (
+    ADJUSTMENTS,
+    EXCUSES,
+    RECEIPTS,
+    Answer,
+    Difference,
+)
 from tests.kvstore.service.calls import Calls, arguments, put
 
 _KEY_CHANGES = frozenset({"KV_PUT", "KV_DELETE", "KV_TXN"})
@@ -47,16 +54,19 @@ class Engines:
         first, second = self._random.sample(self._on_etcd, 2)
         etcd_call = self._in_session(call) if self._random.random() < 0.5 else call
         actual = _ask(first, etcd_call)
+        difference = partial(Difference, self._own, etcd_call, state)
         if etcd_call is not call:
-            self._check(Difference(etcd_call, state, actual, _ask(second, etcd_call)))
+            self._check(difference(actual, _ask(second, etcd_call), is_repetition=True))
         # If only etcd may reject a change, our own engine must not make it.
-        if not (actual["code"] and self._is_excused(Difference(call, state, {}, actual))):
-            expected = _ask(self._own, _without_limit_on_namespaces(call))
-            self._check(Difference(etcd_call, state, expected, actual))
+        if not (actual["code"] and self._is_excused(difference({}, actual))):
+            own_call = call
+            for adjust in ADJUSTMENTS.values():
+                own_call = adjust(own_call, state)
+            self._check(difference(_ask(self._own, own_call), actual))
         if etcd_call is not call:
             revisions = _current_state(self._own).revision, _current_state(first).revision
             if revisions == (state.revision, state.revision + 1):
-                put(self._own, b"k", name_space=b"receipts")  # keeps the revisions equal
+                put(self._own, b"k", name_space=RECEIPTS)  # keeps the revisions equal
 
     def _in_session(self, call: Call) -> Call:
         if self._session is None or call.name not in _KEY_CHANGES:
@@ -86,13 +96,6 @@ class Engines:
 def _current_state(node: Calls) -> kv.kv_reply_header:
     reply: kv.kv_get_reply = node.KV_GET(arguments("KV_GET"))
     return reply.header
-
-
-def _without_limit_on_namespaces(call: Call) -> Call:
-    if call.name != "KV_RANGE" or call.arg.range.want != kv.KV_WANT_NAMESPACES:
-        return call
-    op = structs.replace(call.arg.range, limit=0)
-    return Call(call.name, structs.replace(call.arg, range=op))
 
 
 def _ask(node: Calls, call: Call) -> Answer:

@@ -1,4 +1,4 @@
-"""The only differences between the engines' answers. `EXCUSES` has one for each item of the page.
+"""The only differences between the engines' answers. Each is an item of a list in etcd.md.
 
 Each excuse checks the cause that the page names, so none covers an ordinary call.
 """
@@ -9,27 +9,36 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from msgspec import structs
+
 from kvstore._generated import kv
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.ranges import check_range
+from tests.kvstore.changes import range_op
 from tests.kvstore.engine.etcd.both_engines.calls import Call
 from tests.kvstore.engine.etcd.cluster import PAGE
+from tests.kvstore.service.calls import Calls, arguments, header
+
+RECEIPTS = b"receipts"
+"""The namespace in which our own engine takes a revision when only a receipt has taken one."""
 
 Answer = dict[str, Any]
 """A result as plain data. It has `code`, and its other fields have paths as their names."""
 
 
 class Difference(NamedTuple):
-    """A call and its answers. `state` is the reply header of our own engine before the call.
+    """A call and its answers. `state` is a reply header of our `own` engine before the call.
 
-    `expected` is {} while our own engine has not got the call, because etcd has rejected it. For a
-    repeated change, it is etcd's first answer.
+    `expected` is {} while our own engine has not got the call, because etcd has rejected it. With
+    `is_repetition`, it is etcd's first answer.
     """
 
+    own: Calls
     call: Call
     state: kv.kv_reply_header
     expected: Answer
     actual: Answer
+    is_repetition: bool = False
 
     def fields(self) -> set[str]:
         """Return the paths of all fields that differ."""
@@ -97,16 +106,20 @@ def _is_watch_at_compaction(difference: Difference) -> bool:
     )
 
 
-def _has_only_fewer_namespaces(difference: Difference) -> bool:
-    """`Engines` asks our own engine for all names. So none of etcd's may be missing there."""
+def _has_same_namespaces(difference: Difference) -> bool:
+    def names(answer: Answer) -> list[bytes]:
+        return sorted(value for path, value in answer.items() if path.endswith(".key"))
 
-    def names(answer: Answer) -> set[bytes]:
-        return {value for path, value in answer.items() if path.endswith(".key")}
+    def has_keys(name: bytes) -> bool:
+        op = range_op(revision=difference.expected["ok.revision"], limit=1)
+        arg = arguments("KV_RANGE", head=header(name_space=name), range=op)
+        return name != RECEIPTS and bool(difference.own.KV_RANGE(arg).result.ok.items)
 
     return (
         [op.want for op in difference.operations("range")] == [kv.KV_WANT_NAMESPACES]
-        and difference.expected.get("code") == difference.actual["code"] == kv.KV_OK
-        and names(difference.actual) <= names(difference.expected)
+        and difference.expected.get("code") == kv.KV_OK
+        and all(path.startswith("ok.items.") for path in difference.fields())
+        and names(difference.actual) == [*filter(has_keys, names(difference.expected))]
     )
 
 
@@ -119,16 +132,16 @@ def _is_revision_of_receipt(difference: Difference) -> bool:
 
 
 def _is_forgotten_result(difference: Difference) -> bool:
-    return (
-        difference.call.name == "KV_TXN"
-        and difference.actual["code"] == kv.KV_OUTCOME_FORGOTTEN
-        and sum(".results." in path for path in difference.expected) > 1
-        and difference.expected.get("ok.commit.revision", 0) > 0
-    )
+    if difference.call.name != "KV_TXN" or difference.actual["code"] != kv.KV_OUTCOME_FORGOTTEN:
+        return False
+    txn = difference.call.arg.txn
+    branch = txn.success if difference.expected.get("ok.succeeded") else txn.failure
+    changes = [op for op in branch if op.kind != kv.KV_OPERATION_RANGE]
+    return difference.is_repetition and len(changes) > 1
 
 
 def _is_rounded_time(difference: Difference) -> bool:
-    """The calls are also made at different times, so allow for a busy machine."""
+    # The two calls are also made at different times, so allow for a busy machine.
     return (
         difference.call.name == "KV_LEASE_TTL"
         and difference.fields() == {"ok.ttl_ms"}
@@ -141,8 +154,18 @@ EXCUSES: dict[str, Callable[[Difference], bool]] = {
     "An invalid range in a transaction": _is_invalid_branch,
     "A later page in a transaction": _is_page_in_txn,
     "A watch from a compacted revision": _is_watch_at_compaction,
-    "Empty namespaces": _has_only_fewer_namespaces,
+    "The list of namespaces": _has_same_namespaces,
     "The time that a lease has left": _is_rounded_time,
     "A change that changes nothing": _is_revision_of_receipt,
     "The result of a repeated transaction": _is_forgotten_result,
 }
+
+
+def _name_newest_revision(call: Call, state: kv.kv_reply_header) -> Call:
+    if call.name != "KV_COMPACT" or call.arg.revision:
+        return call
+    return Call(call.name, structs.replace(call.arg, revision=state.revision))
+
+
+ADJUSTMENTS = {"Compaction without a revision": _name_newest_revision}
+"""Functions that return the call with which our own engine does what etcd does."""
