@@ -20,7 +20,7 @@ _WEIGHTS = {
     "KV_DELETE": 6,
     "KV_RANGE": 18,
     "KV_TXN": 22,
-    "KV_WATCH": 6,
+    "KV_WATCH": 2,  # etcd needs some tenths of a second for old events
     "KV_COMPACT": 1,
     "KV_LEASE_GRANT": 3,
     "KV_LEASE_REVOKE": 1,
