@@ -13,7 +13,7 @@ from msgspec import structs
 
 from kvstore._generated import kv
 from kvstore.mvcc.command_results import RequestError
-from kvstore.mvcc.ranges import check_range
+from kvstore.mvcc.ranges import check_range, has_filters
 from tests.kvstore.changes import range_op
 from tests.kvstore.engine.etcd.both_engines.calls import Call
 from tests.kvstore.engine.etcd.cluster import PAGE
@@ -98,6 +98,17 @@ def _has_two_errors(difference: Difference) -> bool:
     return len(codes) == 2 and all(map(causes.get, codes))
 
 
+def _is_start_of_filtered_page(difference: Difference) -> bool:
+    return any(map(has_filters, difference.operations("range"))) and all(
+        path.endswith(".next.after") and difference.actual.get(path) in _keys(difference.actual)
+        for path in difference.fields()
+    )
+
+
+def _keys(answer: Answer) -> list[bytes]:
+    return sorted(value for path, value in answer.items() if path.endswith(".key"))
+
+
 def _is_watch_at_compaction(difference: Difference) -> bool:
     return (
         difference.call.name == "KV_WATCH"
@@ -107,9 +118,6 @@ def _is_watch_at_compaction(difference: Difference) -> bool:
 
 
 def _has_same_namespaces(difference: Difference) -> bool:
-    def names(answer: Answer) -> list[bytes]:
-        return sorted(value for path, value in answer.items() if path.endswith(".key"))
-
     def has_keys(name: bytes) -> bool:
         op = range_op(revision=difference.expected["ok.revision"], limit=1)
         arg = arguments("KV_RANGE", head=header(name_space=name), range=op)
@@ -119,7 +127,7 @@ def _has_same_namespaces(difference: Difference) -> bool:
         [op.want for op in difference.operations("range")] == [kv.KV_WANT_NAMESPACES]
         and difference.expected.get("code") == kv.KV_OK
         and all(path.startswith("ok.items.") for path in difference.fields())
-        and names(difference.actual) == [*filter(has_keys, names(difference.expected))]
+        and _keys(difference.actual) == [*filter(has_keys, _keys(difference.expected))]
     )
 
 
@@ -153,6 +161,7 @@ EXCUSES: dict[str, Callable[[Difference], bool]] = {
     "Two errors": _has_two_errors,
     "An invalid range in a transaction": _is_invalid_branch,
     "A later page in a transaction": _is_page_in_txn,
+    "The start of the next page": _is_start_of_filtered_page,
     "A watch from a compacted revision": _is_watch_at_compaction,
     "The list of namespaces": _has_same_namespaces,
     "The time that a lease has left": _is_rounded_time,
