@@ -22,6 +22,7 @@ from tests.kvstore.engine.etcd.both_engines.excuses import (
 from tests.kvstore.service.calls import Calls, arguments, put
 
 _KEY_CHANGES = frozenset({"KV_PUT", "KV_DELETE", "KV_TXN"})
+_CHANGES = _KEY_CHANGES | {"KV_LEASE_GRANT", "KV_LEASE_REVOKE"}
 
 
 class DifferenceError(AssertionError):
@@ -29,10 +30,15 @@ class DifferenceError(AssertionError):
 
 
 class Engines:
-    """Clients of two new stores. `excused` counts how often each excuse was needed."""
+    """Clients of two new stores. `excused` counts how often each excuse was needed.
 
-    def __init__(self, own: Calls, on_etcd: Sequence[Calls], seed: int) -> None:
+    `archive` gets the same changes as `own`, but is never compacted. It knows the right events
+    for a watch from any revision.
+    """
+
+    def __init__(self, own: Calls, archive: Calls, on_etcd: Sequence[Calls], seed: int) -> None:
         self._own = own
+        self._archive = archive
         self._on_etcd = on_etcd
         self._random = RandomCalls(seed)
         self._session: kv.kv_session_open_ok | None = None
@@ -59,14 +65,22 @@ class Engines:
             self._check(difference(actual, _ask(second, etcd_call), is_repetition=True))
         # If only etcd may reject a change, our own engine must not make it.
         if not (actual["code"] and self._is_excused(difference({}, actual))):
-            own_call = call
-            for adjust in ADJUSTMENTS.values():
-                own_call = adjust(own_call, state)
-            self._check(difference(_ask(self._own, own_call), actual))
+            self._check(difference(self._ask_own(call, state), actual))
         if etcd_call is not call:
             revisions = _current_state(self._own).revision, _current_state(first).revision
             if revisions == (state.revision, state.revision + 1):
-                put(self._own, b"k", name_space=RECEIPTS)  # keeps the revisions equal
+                for node in (self._own, self._archive):  # keep the revisions equal
+                    put(node, b"k", name_space=RECEIPTS)
+
+    def _ask_own(self, call: Call, state: kv.kv_reply_header) -> Answer:
+        for adjust in ADJUSTMENTS.values():
+            call = adjust(call, state)
+        answer = _ask(self._own, call)
+        if call.name == "KV_WATCH" and answer["code"] == kv.KV_COMPACTED:
+            return _ask(self._archive, call)
+        if call.name in _CHANGES and answer["code"] == kv.KV_OK:
+            _ask(self._archive, call)
+        return answer
 
     def _in_session(self, call: Call) -> Call:
         if self._session is None or call.name not in _KEY_CHANGES:
