@@ -1,4 +1,4 @@
-"""A client of etcd with scripted watches, and deadlines for calls."""
+"""A client of etcd with scripted watches, and methods and deadlines for calls."""
 
 from __future__ import annotations
 
@@ -7,6 +7,10 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from kvstore._generated import etcd_pb2 as pb
+from kvstore.engine.etcd.client import EtcdMethod
+
+PUT = EtcdMethod("KV/Put", pb.PutResponse)
+DELETE_RANGE = EtcdMethod("KV/DeleteRange", pb.DeleteRangeResponse)
 
 
 def soon(seconds: float = 60.0) -> float:

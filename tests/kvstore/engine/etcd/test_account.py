@@ -17,7 +17,7 @@ from kvstore.engine.errors import NodeError
 from kvstore.engine.etcd import EtcdOptions
 from kvstore.engine.etcd.client import EtcdClient
 from kvstore.engine.etcd.engine import EtcdEngine
-from kvstore.engine.etcd.metrics import EtcdMetrics
+from kvstore.engine.etcd.health import EtcdHealth
 from tests.kvstore.api.etcd.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import kvctl, within
@@ -106,7 +106,7 @@ async def test_member_without_leader_still_answers(etcd: EtcdCluster) -> None:
 async def test_warning_comes_before_alarm(
     executable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.engine.etcd.metrics.READ_INTERVAL", 0.02)
+    monkeypatch.setattr("kvstore.engine.etcd.health.METRICS_INTERVAL", 0.02)
     monkeypatch.setattr("kvstore.engine.etcd.engine.CHECK_INTERVAL", 0.02)
     flags = f"--quota-backend-bytes={1 << 20}", "--backend-batch-limit=1", "--election-timeout=500"
     with EtcdCluster(tmp_path, *flags, user="kvd", executable=executable) as etcd:
@@ -130,6 +130,6 @@ async def test_warning_comes_before_alarm(
 
 
 async def test_missing_metrics_are_reported() -> None:
-    metrics = EtcdMetrics(EtcdClient(EtcdOptions(endpoints=(f"127.0.0.1:{free_ports(1)[0]}",))))
-    await metrics.read()
-    assert metrics.warning.startswith("cannot tell how full etcd is")
+    health = EtcdHealth(EtcdClient(EtcdOptions(endpoints=(f"127.0.0.1:{free_ports(1)[0]}",))))
+    await health.read_metrics()
+    assert health.warning.startswith("cannot tell how full etcd is")

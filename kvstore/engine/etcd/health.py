@@ -1,0 +1,89 @@
+"""What a node knows of etcd's health: its leader, version, size, quota and alarms.
+
+etcd's status lacks the quota, and newer versions show it only to root. All users can read /metrics.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
+from kvstore.engine.errors import NodeError
+from kvstore.engine.etcd.client import ALARM, CHECK_TIMEOUT
+
+if TYPE_CHECKING:
+    from kvstore.engine.etcd.client import EtcdClient
+
+log = logging.getLogger(__name__)
+
+METRICS_INTERVAL: Final = 5.0
+"""Seconds between two reads of /metrics. Each costs etcd some milliseconds."""
+
+WARNING_SHARE: Final = 0.8
+"""The share of its quota from which etcd counts as nearly full."""
+
+
+class EtcdHealth:
+    """The newest numbers of the member in use. `size` is in bytes, and `warning` is about that."""
+
+    def __init__(self, client: EtcdClient) -> None:
+        self._client = client
+        self._now = asyncio.get_running_loop().time
+        self.has_leader, self.size = False, 0
+        self.version, self.warning = "of unknown version", ""
+        self.alarms: tuple[kv.kv_alarm, ...] = ()
+        self._leader_time = self._now()
+
+    def seconds_unchanged(self) -> float:
+        """Return the seconds since this node learned of the leader, or lost it."""
+        return self._now() - self._leader_time
+
+    def record(self, status: pb.StatusResponse | None) -> None:
+        """Take the numbers from a status. None means that no member has answered."""
+        if self.has_leader != bool(status and status.leader):
+            self.has_leader, self._leader_time = not self.has_leader, self._now()
+        if status is not None and not self._client.is_status_denied:
+            self.version, self.size = status.version, status.dbSize
+            self._set_alarms([text.strip() for text in status.errors if "alarm" in text])
+
+    def _set_alarms(self, texts: list[str]) -> None:
+        self.alarms = tuple(
+            kv.kv_alarm(
+                kv.KV_ALARM_NO_SPACE if "NOSPACE" in text else kv.KV_ALARM_CORRUPT,
+                node_id=0,
+                message=f"etcd: {text}; see: etcdctl alarm list",
+            )
+            for text in texts
+        )
+
+    async def follow_metrics(self) -> None:
+        """Read the metrics again and again."""
+        while True:
+            await asyncio.sleep(METRICS_INTERVAL)
+            await self.read_metrics()
+
+    async def read_metrics(self) -> None:
+        """Read what the status lacks. If etcd does not answer, keep the numbers, and warn."""
+        deadline = self._now() + CHECK_TIMEOUT
+        metrics = await self._client.metrics(deadline)
+        self.version = metrics.get("server_version", self.version)
+        self.size = int(float(metrics.get("mvcc_db_total_size_in_bytes", self.size)))
+        quota = int(float(metrics.get("server_quota_backend_bytes", 0)))  # below 0: it has none
+        warning = "" if metrics else "cannot tell how full etcd is: its /metrics does not answer"
+        if 0 < quota * WARNING_SHARE <= self.size:
+            warning = (
+                f"etcd has used over {WARNING_SHARE:.0%} of its quota of {quota >> 20:,} MiB; "
+                "compact and defragment it, or raise its --quota-backend-bytes"
+            )
+            if warning != self.warning:
+                log.warning("%s", warning)
+        self.warning = warning
+        if self._client.is_status_denied:
+            with suppress(NodeError):
+                reply = await self._client.call(ALARM, pb.AlarmRequest(), deadline)
+                names = {f"alarm:{pb.AlarmType.Name(member.alarm)}" for member in reply.alarms}
+                self._set_alarms(sorted(names))
