@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cli.data_files import read_file
 from kvstore.cli.output import as_json
-from tests.recorded.cluster import load_history
+from tests.recorded.cluster import POLICY, load_history
 from tests.recorded.versions import for_each_version
 
 pytestmark = pytest.mark.core
@@ -21,6 +21,7 @@ def test_recorded_export_is_readable(files: Path) -> None:
         items = [tuple(map(as_json, (r.namespace, r.key, r.value))) for r in records]
     assert origin.cluster_id
     assert origin.revision
+    assert origin.policy == POLICY
     newest = {state["namespace"]: state["items"] for state in load_history(files)}
     expected = [
         (namespace, item["key"], item["value"])
