@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import random
+import shutil
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ import pytest
 import kvstore
 from tests.faults.clients import TIMEOUT
 from tests.faults.load import Load, has_equal_data
-from tests.kvstore.cluster import Cluster, within
+from tests.kvstore.cluster import Cluster, Kvd, within
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
@@ -52,3 +53,11 @@ def test_deleted_files_lose_no_changes(tmp_path: Path) -> None:
         with kvstore.connect(cluster.servers, timeout=TIMEOUT) as store:
             load.verify(store)
         assert within(TIMEOUT, lambda: has_equal_data(cluster))
+
+
+def test_node_that_cannot_save_its_data_says_so(tmp_path: Path) -> None:
+    with Kvd(tmp_path / "data") as node:
+        with node.paused():
+            shutil.rmtree(node.directory)
+            node.directory.touch()
+        assert "files may be missing, and the node may not start again" in node.stop()
