@@ -53,7 +53,7 @@ class EtcdBackend:
     async def start(self, frontend: Frontend) -> Engine | None:
         """Wait for etcd, and serve. Raises `StartupError` if etcd rejects this node's user."""
         client = EtcdClient(self._etcd)
-        engine = EtcdEngine(client, self._etcd.prefix, self.config, frontend.address)
+        engine = self._engine = EtcdEngine(client, self._etcd.prefix, self.config, frontend.address)
         self._stack.push_async_callback(engine.stop)
         if not await frontend.unless_stopped(self._connect(engine, frontend)):
             return None
@@ -85,6 +85,12 @@ class EtcdBackend:
             try:
                 await engine.start()
             except RequestError as error:
+                if "permission denied" in error.message:
+                    keys = self._etcd.prefix.removesuffix("/")
+                    raise StartupError(
+                        f"etcd's user {self._etcd.user!r} may not use {keys}; grant it a role, and "
+                        f"run: etcdctl role grant-permission ROLE --prefix=true readwrite {keys}"
+                    ) from None
                 if error.code not in _TEMPORARY:
                     raise StartupError(error.message) from None
                 reason = f"waiting for etcd: {error.message}"
@@ -96,9 +102,8 @@ class EtcdBackend:
             await asyncio.sleep(RETRY_INTERVAL)
 
     async def wait_for_failure(self) -> str:
-        """Never return: if etcd fails, the node rejects calls until etcd is back."""
-        await asyncio.Event().wait()
-        raise AssertionError
+        """Return why the node has failed. If etcd fails, it only rejects calls meanwhile."""
+        return await self._engine.wait_for_failure()
 
     async def transfer_leadership(self) -> None:
         """Do nothing, because clients can use any other node in front of etcd."""

@@ -33,8 +33,9 @@ class EtcdHealth:
     def __init__(self, client: EtcdClient) -> None:
         self._client = client
         self._now = asyncio.get_running_loop().time
-        self.has_leader, self.size = False, 0
-        self.version, self.warning = "of unknown version", ""
+        self.version, self.size, self.warning = "of unknown version", 0, ""
+        self.problem = ""
+        """Why etcd cannot be used, or "" while it has a leader."""
         self.alarms: tuple[kv.kv_alarm, ...] = ()
         self._leader_time = self._now()
 
@@ -42,11 +43,16 @@ class EtcdHealth:
         """Return the seconds since this node learned of the leader, or lost it."""
         return self._now() - self._leader_time
 
-    def record(self, status: pb.StatusResponse | None) -> None:
-        """Take the numbers from a status. None means that no member has answered."""
-        if self.has_leader != bool(status and status.leader):
-            self.has_leader, self._leader_time = not self.has_leader, self._now()
-        if status is not None and not self._client.is_status_denied:
+    def record(self, status: pb.StatusResponse | str) -> None:
+        """Take the numbers from a status. A text says why no member has answered."""
+        problem = (
+            status if isinstance(status, str) else "" if status.leader else "etcd has no leader"
+        )
+        if bool(problem) != bool(self.problem):
+            self._leader_time = self._now()
+            log.warning("%s", problem or "etcd works again")
+        self.problem = problem
+        if not isinstance(status, str) and not self._client.is_status_denied:
             self.version, self.size = status.version, status.dbSize
             self._set_alarms([text.strip() for text in status.errors if "alarm" in text])
 

@@ -58,7 +58,7 @@ def test_ordinary_commands_work(etcd: EtcdCluster, node: EtcdKvd) -> None:
         node.ctl(*command.split())
     (status,) = json.loads(node.ctl("status", "-o", "json"))
     assert status["properties"]["engine"].startswith("etcd 3.")
-    assert "space_warning" not in status["properties"]
+    assert "etcd_warning" not in status["properties"]
     assert status["data_bytes"]
     etcd.ctl("put", "/other/program", "1")
     revision = etcd.revision()
@@ -89,7 +89,7 @@ def test_listed_commands_ask_for_root(etcd: EtcdCluster, node: EtcdKvd, tmp_path
 
 def test_prefix_without_rights_is_rejected(etcd: EtcdCluster) -> None:
     code, message = EtcdKvd(etcd, "--prefix=/other/").run_to_exit()
-    assert (code, "readwrite on --prefix" in message) == (1, True)
+    assert (code, "--prefix=true readwrite /other" in message) == (1, True)
 
 
 async def test_member_without_leader_still_answers(etcd: EtcdCluster) -> None:
@@ -115,7 +115,7 @@ async def test_warning_comes_before_alarm(
         try:
             while etcd.metric("etcd_mvcc_db_total_size_in_bytes") < 0.8 * (1 << 20):
                 await engine.propose(as_command(put(b"k", bytes(20_000))), soon())
-            await until(lambda: "space_warning" in engine.properties)
+            await until(lambda: "etcd_warning" in engine.properties)
             assert not engine.alarms
             with pytest.raises(NodeError, match="space exceeded"):
                 await engine.propose(as_command(put(b"k", bytes(300_000))), soon())

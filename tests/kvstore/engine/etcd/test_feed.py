@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import grp
 import os
 import shutil
@@ -12,9 +13,13 @@ import pytest
 
 import kvstore
 from kvstore import errors
+from kvstore._generated import etcd_pb2 as pb
+from kvstore._generated import kv
+from kvstore.engine.etcd.client import TXN, EtcdClient
 from tests.kvstore.api.etcd.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.cluster import run_in_threads, within
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.engine.etcd.fake_client import soon
 
 pytestmark = pytest.mark.slow
 
@@ -168,3 +173,35 @@ def test_restored_etcd_is_noticed(tmp_path: Path) -> None:
         assert within(TIMEOUT, lambda: is_hit(store, "k", b"old"))
         etcd.ctl("put", "/kv/k", "new")
         assert next(store.watch("k", revision=revision + 1)).item.value == b"new"
+
+
+def test_too_large_value_of_hot_key_hides_no_event(tmp_path: Path) -> None:
+    with (
+        EtcdCluster(tmp_path, *QUICK_START, f"--max-request-bytes={8 << 20}") as etcd,
+        EtcdKvd(etcd) as node,
+        kvstore.connect(node.server, timeout=TIMEOUT, local_cache=True) as store,
+    ):
+        store.put("hot", "small")
+        assert within(TIMEOUT, lambda: is_hit(store, "hot", b"small"))
+        request = pb.TxnRequest()
+        request.success.add(request_put={"key": b"/kv/hot", "value": bytes(kv.KV_VALUE_MAX + 1)})
+        request.success.add(request_put={"key": b"/kv/other", "value": b"1"})
+
+        async def change() -> None:
+            await EtcdClient(etcd.options).call(TXN, request, soon())
+
+        with store.watch("other") as watch:
+            asyncio.run(change())
+            assert [event.item.value for event in watch.poll(TIMEOUT)] == [b"1"]
+        assert within(TIMEOUT, lambda: is_hit(store, "other", b"1"))
+
+
+def test_large_responses_hide_no_event(etcd: EtcdCluster, node: EtcdKvd) -> None:
+    """Both the history of the puts, and the delete, are too large for one response of etcd."""
+    keys = [b"large/%d" % number for number in range(10)]
+    with kvstore.connect(node.server, timeout=TIMEOUT) as store, store.watch(keys[0]) as first:
+        revisions = [store.put(key, bytes(1_000_000)).revision for key in keys]
+        revisions.append(store.delete(prefix="large/").revision)
+        with store.watch(prefix="large/", revision=revisions[0], previous=True) as watch:
+            assert [next(watch).item.key for _ in range(20)] == keys * 2
+        assert [next(first).item.mod_revision for _ in range(2)] == [revisions[0], revisions[-1]]
