@@ -255,6 +255,18 @@ def test_missing_policy_is_reported(tmp_path: Path) -> None:
         assert b"policy: revision 3\n" in node.ctl("status")
 
 
+@pytest.mark.slow
+def test_health_needs_a_quorum_even_if_its_read_is_denied(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        leader = cluster.leader()
+        node = cluster.nodes[leader]
+        node.set_policy(APP)
+        for follower in cluster.others(leader):
+            cluster.nodes[follower].kill()
+        health = kvctl("--timeout=2", "health", server=node.server)
+    assert health.returncode == ExitCode.UNAVAILABLE
+
+
 def test_initial_policy_is_ignored_later(node: Kvd, file: Path) -> None:
     node.set_policy(READ_ONLY)
     assert node.stop() == ""
