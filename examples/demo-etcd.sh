@@ -62,6 +62,7 @@ for member in $members; do
     shift
 done
 
+echo "# started three members of etcd at $endpoints"
 port=$(free_ports 1 9001)
 echo "\$ kvd --engine=etcd://$endpoints --port=$port &"
 kvd --engine="etcd://$endpoints" --port="$port" >"$directory/kvd.log" 2>&1 &

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.connections import open_admin_as_user
 from kvstore.cli.data_files import ImportFileError
-from kvstore.cli.output import print_message
+from kvstore.cli.output import format_key_count, print_message
 from kvstore.client import reads
 from kvstore.client.validation import key_range
 from kvstore.errors import PermissionDeniedError
@@ -53,13 +53,20 @@ def check_target(
     if revision < needed_revision and not options.allow_lower_revisions:
         problems.append(
             f"revisions and fencing numbers would go back from {needed_revision} to {revision}; "
-            "raise this cluster's revision with snapshot restore "
+            "raise this cluster's revision with the snapshot restore of kvctl or etcdutl, and "
             f"--bump-revision={needed_revision + REVISION_MARGIN} (the steps are under 'Moving' in "
             "docs/operations/etcd.md); if no program remembers the old numbers, add "
             "--allow-lower-revisions"
         )
     if problems:
         raise ImportFileError(". Also, ".join(problems))
+    if "" in (origin.prefix, origin.key) and origin.cluster_id != f"{store.cluster_id:016x}":
+        with suppress(PermissionDeniedError):
+            if count := store.count(prefix=""):
+                print_message(
+                    f"this cluster has {format_key_count(count)} already, and import deletes "
+                    "none; if you are moving, keys that you have deleted may return"
+                )
 
 
 def _policy_problem(origin: Origin, store: LowLevelStore, options: argparse.Namespace) -> str:

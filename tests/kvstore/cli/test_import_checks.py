@@ -135,3 +135,12 @@ def test_policy_set_rejects_export_without_policy(
 
 def test_export_with_longest_policy_is_recognized() -> None:
     assert is_export(make_export(policy="#" * admin.ADMIN_POLICY_MAX)[: admin.ADMIN_POLICY_MAX])
+
+
+@pytest.mark.slow
+def test_move_into_used_cluster_gets_a_warning(guarded: Kvd) -> None:
+    for key, is_whole in ("", True), ("public/", False):
+        export = make_export(cluster_id="1", revision=1, key=key)
+        result = import_(guarded, export, AS_OPERATOR)
+        assert result.returncode == 0
+        assert (b"keys that you have deleted may return" in result.stderr) == is_whole
