@@ -87,6 +87,7 @@ COMMON_OPTIONS = {"--server", "--id", "--port", "--listen", "--advertise", "--no
 def commands(text: str) -> Iterator[tuple[str, frozenset[str]]]:
     """Yield the kvctl and kvd commands in some code, each with its options."""
     text = text.replace("\\\n", " ").replace("--entrypoint=kvctl sunrpc-kv", "kvctl")
+    text = re.sub(r"etcdctl (role|user) .*", "", text)  # they name the account kvd
     for program, arguments in re.findall(r"\b(kvctl|kvd)((?:[ ]+[^\s|;&>]+)+)", text):
         words = arguments.partition(" -- ")[0].split()
         options = {word.partition("=")[0] for word in words if word.startswith("--")}

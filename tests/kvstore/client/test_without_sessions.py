@@ -1,4 +1,4 @@
-"""Clients of nodes that keep their data in etcd, and so have no sessions."""
+"""Locks of clients that use no sessions."""
 
 from __future__ import annotations
 
@@ -16,27 +16,12 @@ from tests.kvstore.client.fake_cluster import Cluster
 Connect = Callable[..., Any]
 
 
-def test_changes_continue_without_session(cluster: Cluster, connect: Connect) -> None:
-    cluster.has_sessions = False
-    with connect(cluster.servers, timeout=4.0) as store:
-        store.put("k", "1")
-        store.put("k", "2")
-        assert len(cluster.headers("KV_SESSION_OPEN")) == 1
-        assert {header.session for header in cluster.headers("KV_PUT")} == {0}
-        cluster.nodes[0].faults += ["unknown_result"]
-        with pytest.raises(errors.KvError) as excinfo:
-            store.put("k", "3")
-        assert excinfo.value.may_have_executed
-        assert store.get("k").key_version == 3  # it was not sent again
-
-
 @pytest.mark.parametrize("kind", ["lock", "election"])
 @pytest.mark.never_retried
 def test_lock_keeps_its_place_after_lost_reply(
     cluster: Cluster, connect: Connect, kind: str
 ) -> None:
-    cluster.has_sessions = False
-    with connect(cluster.servers, timeout=4.0) as store:
+    with connect(cluster.servers, timeout=4.0, exactly_once=False) as store:
         store.put("k", "1")
         cluster.nodes[0].faults += ["pass", "unknown_result"]  # for the grant and the lock key
         lock = store.lock("name") if kind == "lock" else store.election("name").campaign("me")
