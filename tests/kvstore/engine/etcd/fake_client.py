@@ -9,7 +9,6 @@ from typing import Any
 from kvstore._generated import etcd_pb2 as pb
 from kvstore.engine.etcd.client import EtcdMethod
 
-PUT = EtcdMethod("KV/Put", pb.PutResponse)
 DELETE_RANGE = EtcdMethod("KV/DeleteRange", pb.DeleteRangeResponse)
 
 
