@@ -1,4 +1,4 @@
-"""What a node knows of etcd's health: its leader, version, size, quota and alarms.
+"""The health of etcd: its leader, version, size, quota and alarms.
 
 etcd's status lacks the quota, and newer versions show it only to root. All users can read /metrics.
 """
