@@ -95,3 +95,34 @@ async def test_grants_wait_while_checks_are_behind(
         await asyncio.wait_for(next_grant, 60)
     finally:
         await engine.stop()
+
+
+@pytest.mark.parametrize(("limit", "forgotten"), [("MAX_NEW", 0), ("MAX_USED", 1)])
+async def test_lease_beyond_limit_lasts_its_time(
+    etcd: EtcdCluster, limit: str, forgotten: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Of two empty leases, a node with room for one revokes one, and does not seal the other."""
+    monkeypatch.setattr(unused_leases, limit, 1)
+    client = EtcdClient(etcd.options)
+    engine = new_engine(client)
+    leases = [kv.KV_LEASE_OF_KEYS + 200 + 2 * forgotten + number for number in range(2)]
+    grants = [grant(lease, 600_000) for lease in leases]
+    puts = [put(b"limit", lease=lease) for lease in leases]
+    for change in *grants, *puts, delete(single(b"limit")):
+        await engine.propose(as_command(change), soon())
+
+    async def read(lease: int) -> pb.LeaseTimeToLiveResponse:
+        return await client.call(
+            TIME_TO_LIVE, pb.LeaseTimeToLiveRequest(ID=lease, keys=True), soon()
+        )
+
+    await engine.start()
+    try:
+        async with asyncio.timeout(60):
+            while (await read(leases[1 - forgotten])).TTL >= 0:  # noqa: ASYNC110 (it is etcd's)
+                await asyncio.sleep(0.05)
+    finally:
+        await engine.stop()
+    reply = await read(leases[forgotten])
+    assert reply.TTL > 0
+    assert not reply.keys
