@@ -104,15 +104,14 @@ def test_local_readers_and_clients_see_one_history(etcd: EtcdCluster, tmp_path: 
 def test_broken_rule_is_detected(
     etcd: EtcdCluster, tmp_path: Path, rule: str, fault: Fault
 ) -> None:
-    nodes = EtcdNodes(etcd)
-    for node in nodes.nodes.values():
-        node.program = [sys.executable, "-m", "tests.faults.broken_programs", rule, "kvd"]
-
     def run_rounds() -> None:
-        for number in range(10):  # on a busy machine, the readers may miss the moment
-            run_round(etcd, nodes, tmp_path / f"{rule}-{number}", [fault])
+        for number in range(20):  # on a busy machine, the readers may miss the moment
+            nodes = EtcdNodes(etcd)  # old ones may have left the member that gets frozen
+            for node in nodes.nodes.values():
+                node.program = [sys.executable, "-m", "tests.faults.broken_programs", rule, "kvd"]
+            with nodes.killed_at_end():
+                nodes.start(*nodes.nodes)
+                run_round(etcd, nodes, tmp_path / f"{rule}-{number}", [fault])
 
-    with nodes.killed_at_end():
-        nodes.start(*nodes.nodes)
-        with pytest.raises(NotLinearizable):
-            run_rounds()
+    with pytest.raises(NotLinearizable):
+        run_rounds()
