@@ -36,10 +36,6 @@ class Context(Protocol):
         """The address of the caller."""
 
     @property
-    def connected_at(self) -> float:
-        """The `time.monotonic()` at which the server accepted the connection, or the datagram."""
-
-    @property
     def state(self) -> dict[str, Any]:
         """A dict for your own per-connection data. It lives as long as the connection.
 
