@@ -169,8 +169,8 @@ def alarm(
     return commands.command_change_COMMAND_ALARM(alarm=new_alarm)
 
 
-def set_revision_time(second: int) -> Change:
-    """Set the Unix timestamp of subsequent revisions."""
+def set_unix_time(second: int) -> Change:
+    """Set the Unix time, which tells which sessions are abandoned."""
     return commands.command_change_COMMAND_TIME(second=second)
 
 
