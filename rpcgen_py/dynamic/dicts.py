@@ -5,6 +5,7 @@ Generated modules describe their types, so this needs no `.x` file.
 
 from __future__ import annotations
 
+from functools import cache
 from importlib import import_module
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, get_args, overload
@@ -54,20 +55,21 @@ def from_dict(kind: Any, form: dict[str, Any]) -> Any:
 
     Raises `XdrError`, which names the field, and TypeError for types that are not generated.
     """
-    arm = get_args(kind)[0] if isinstance(kind, UnionType) else kind
+    if not isinstance(kind, type | UnionType):
+        raise TypeError(f"expected a class that rpcgen-py compile has written, not {kind!r:.40}")
+    arm: Any = get_args(kind)[0] if isinstance(kind, UnionType) else kind
     types, type_ = _describe_class(arm)
     data = encode(types, type_, from_json(types, type_, form))
-    if arm is kind:
-        return kind.from_xdr(data)
+    if not isinstance(kind, UnionType):
+        return arm.from_xdr(data)
     # A union has no class with `from_xdr`, so call its decoder.
     value, _ = getattr(import_module(arm.__module__), f"unpack_{type_.name}")(data, 0, len(data))
     return value
 
 
+@cache
 def _describe_class(kind: type) -> tuple[Types, xdr.Ref]:
     """Return the types of the class's module, and a reference to the class's struct or union."""
-    if not isinstance(kind, type):
-        raise TypeError(f"expected a class that rpcgen-py compile has written, not {kind!r:.40}")
     module = import_module(kind.__module__) if hasattr(kind, "from_xdr") else None
     describe = getattr(module, "_types", None)
     definitions: tuple[xdr.Definition, ...] = ()

@@ -10,6 +10,7 @@ import pytest
 
 from rpcgen_py import from_dict, linked_list, to_dict
 from rpcgen_py.errors import XdrError
+from tests.breakpoints import count_lines
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -70,3 +71,13 @@ def test_invalid_dict_or_class_is_rejected(module: ModuleType) -> None:
     for invalid_type in ({"id": 1}, int | str, tuple[module.item, ...]):
         with pytest.raises(TypeError, match="class that rpcgen-py compile has written"):
             from_dict(invalid_type, {})  # type: ignore[call-overload]  # the mistake under test
+
+
+def test_cost_does_not_grow_with_the_interface(compile_text: CompileText) -> None:
+    def cost(struct_count: int) -> int:
+        source = "".join(f"struct s{i} {{ int id; }};" for i in range(struct_count))
+        value = compile_text(source).s0(1)
+        to_dict(value)
+        return count_lines(lambda: from_dict(type(value), to_dict(value)))
+
+    assert cost(100) < 2 * cost(1)
