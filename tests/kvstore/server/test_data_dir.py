@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -132,6 +133,11 @@ def alarm_messages(cluster: Cluster, node: int) -> str:
     return "".join(alarm.message for alarm in alarms if alarm.node_id == node)
 
 
+def knows_address(node: Kvd, server: str) -> bool:
+    """Return whether the log that a node has applied has a member at this address."""
+    return server in [member.node.address for member in node.status().members]
+
+
 def is_serving(node: Kvd) -> bool:
     return kvctl("--timeout=5", "get", "k", server=node.server).returncode == 0
 
@@ -185,6 +191,9 @@ def test_moved_directory_replaces_old_one(tmp_path: Path) -> None:
         new.start()
         assert within(30, lambda: is_serving(new))
         put(cluster, "after")
+        # Until the log has the new address, the process at the old one has precedence.
+        for member in cluster.nodes.values():
+            assert within(30, partial(knows_address, member, new.server))
         with old.launched():
             assert within(30, lambda: old.server in alarm_messages(cluster, node))
             old.kill()
