@@ -166,6 +166,11 @@ class PrivateHost:
         return Path(f"/proc/{self._holder.pid}/ns/net")
 
     @property
+    def namespaces(self) -> list[Path]:
+        """The paths of all the host's namespaces, for commands of the fork server."""
+        return [self.network.with_name(name) for name in ("net", "ipc", "mnt")]
+
+    @property
     def root(self) -> Path:
         """The path of the host's root directory, as seen from outside."""
         return Path(f"/proc/{self._holder.pid}/root")
@@ -193,8 +198,7 @@ class PrivateHost:
         options = {"text": True, "env": ENVIRONMENT}
         if words[0] not in fork_server.COMMANDS:
             return self.inside(*words), options
-        namespaces = [self.network.with_name(name) for name in ("net", "ipc", "mnt")]
-        return words, options | {"namespaces": namespaces, "cwd": "/"}  # as with nsenter
+        return words, options | {"namespaces": self.namespaces, "cwd": "/"}  # as with nsenter
 
     def wait_for_service(self, program: int, version: int) -> None:
         """Wait until a program replies over TCP. Many servers do not report that they are ready.

@@ -16,13 +16,14 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import NamedTuple, Self, TypeAlias
+from typing import Any, NamedTuple, Self, TypeAlias
 
 import kvstore
 from kvstore.client.results import DeleteResult, PutResult
@@ -31,6 +32,7 @@ from tests.faults.clients import Worker
 from tests.faults.network import CLIENT_HOST, PORT, RemoteCluster, RemoteKvd, address, thread_on
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, run_until_exit_code, started, within
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.network_namespaces import command
 
 TIMEOUT = 60.0
 SHORT_TIMEOUT = 4.0
@@ -329,8 +331,7 @@ class Scenario:
             "KVCTL_SERVER": self.cluster.servers_of(self.targets),
             "KVCTL_TIMEOUT": str(SHORT_TIMEOUT if fails else TIMEOUT),
         }
-        shell = ("bash", "-o", "pipefail", "-c")
-        new_host = self.cluster.network.hosts[NEW].inside("env", f"--chdir={directory}", *shell)
+        options: dict[str, Any] = {"cwd": directory, "env": environment}
         output = ""
         with ExitStack() as stack, (directory / "nodes.log").open("a") as log:
             for line in lines:
@@ -338,12 +339,11 @@ class Scenario:
                 if line == "systemctl restart kvd":
                     self.restart()
                 elif line.endswith(" &"):
-                    server = f"exec {line[:-2]} 2>&1"
-                    stack.enter_context(started(*new_host, server, env=environment, stdout=log))
+                    stack.enter_context(self._start_server(line[:-2], stdout=log, **options))
                 else:
                     is_repeated = line == "kvctl health" and not fails
-                    command = partial(run, *shell, line, cwd=directory, env=environment)
-                    process = run_until_exit_code(0, command) if is_repeated else command()
+                    run_line = partial(run, *split_command(line), **options)
+                    process = run_until_exit_code(0, run_line) if is_repeated else run_line()
                     output += process.stdout + process.stderr
                     if process.returncode:
                         return output, None
@@ -352,6 +352,16 @@ class Scenario:
             host = NEW if result_address.startswith(address(NEW)) else CLIENT_HOST
             with thread_on(self.cluster.network.hosts[host]):
                 return output, read_content(result_address)
+
+    def _start_server(self, line: str, cwd: Path, **options: Any) -> AbstractContextManager[object]:
+        """Start a command on the host for new clusters."""
+        words = split_command(line.replace("$PWD", str(cwd)))
+        host = self.cluster.network.hosts[NEW]
+        if words[0] == command("kvd"):
+            options["namespaces"] = host.namespaces
+        else:
+            words = host.inside("env", f"--chdir={cwd}", *words)
+        return started(*words, cwd=cwd, stderr=subprocess.STDOUT, **options)
 
     def _fill_in(self, runbook: Runbook, directory: Path) -> tuple[list[str], str]:
         """Fill in a runbook. Return its commands, and the address of its result.
@@ -408,6 +418,14 @@ class Scenario:
             with kvstore.connect(server, timeout=TIMEOUT, namespace=namespace) as store:
                 store.delete(all=True)
         return server
+
+
+def split_command(line: str) -> list[str]:
+    """Return the words that run a line. Plain kvd and kvctl commands use the fork server."""
+    name, *arguments = line.split()
+    if name in {"kvd", "kvctl"} and set(line).isdisjoint("|<>$'\""):
+        return [command(name), *arguments]
+    return ["bash", "-o", "pipefail", "-c", line]
 
 
 def host_of(node: int) -> int:
