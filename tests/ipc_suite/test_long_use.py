@@ -32,9 +32,8 @@ from ipc_suite import (
 from ipc_suite.named_object import DIRECTORY, clean
 from tests.ipc_packages import needs_sysv_ipc, transport_marks
 
-REPETITIONS = 5000
-KILLED_REPETITIONS = 100
-"""Number of repetitions that end in SIGKILL. These are slow, since each forks a new process."""
+USES_PER_KILL = 50
+"""Few repetitions end in SIGKILL, because each of those forks a new process."""
 
 NAME = "months"
 QUEUES = DIRECTORY / "queues"
@@ -150,24 +149,24 @@ def count_resources() -> dict[str, int]:
     return counts
 
 
-def print_growth(use: Callable[[Callback], None]) -> None:
+def print_growth(use: Callable[[Callback], None], repetitions: int) -> None:
     """Call `use` many times, and print how much each resource count grew."""
 
     def kill_process() -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
-    def repeat(repetitions: int, killed_repetitions: int) -> None:
-        for _ in range(killed_repetitions):
+    def repeat(count: int) -> None:
+        for _ in range(count // USES_PER_KILL):
             if not (child := os.fork()):
                 use(kill_process)
             assert os.waitpid(child, 0)[1] == signal.SIGKILL
-        for _ in range(repetitions):
+        for _ in range(count):
             use(int)  # `int()` does nothing
         clean()
 
-    repeat(REPETITIONS // 10, KILLED_REPETITIONS // 10)
+    repeat(repetitions // 10)
     old_counts = count_resources()
-    repeat(REPETITIONS, KILLED_REPETITIONS)
+    repeat(repetitions)
     for resource, number in count_resources().items():
         print(f"{number - old_counts[resource]} {resource}")
 
@@ -179,6 +178,7 @@ mount -t tmpfs none {DIRECTORY} && mkdir {QUEUES} && mount -t mqueue none {QUEUE
 
 @pytest.mark.needs("namespaces")
 @pytest.mark.slow
+@pytest.mark.parametrize("repetitions", [1000, pytest.param(5000, marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize(
     "kind",
     [
@@ -186,9 +186,9 @@ mount -t tmpfs none {DIRECTORY} && mkdir {QUEUES} && mount -t mqueue none {QUEUE
         for kind in KINDS
     ],
 )
-def test_repeated_use_leaks_nothing(kind: str) -> None:
+def test_repeated_use_leaks_nothing(kind: str, repetitions: int) -> None:
     argv = ["unshare", "--ipc", "--mount", "sh", "-c", MOUNT_AND_RUN, "-", sys.executable]
-    output = subprocess.check_output([*argv, __file__, kind], text=True)
+    output = subprocess.check_output([*argv, __file__, kind, str(repetitions)], text=True)
     print(output)
     max_growth = {"blocks of Python memory": 500, "pages of memory": 250, "mappings": 5}
     for number, resource in (line.split(" ", 1) for line in output.splitlines()):
@@ -196,4 +196,4 @@ def test_repeated_use_leaks_nothing(kind: str) -> None:
 
 
 if __name__ == "__main__":
-    print_growth(KINDS[sys.argv[1]])
+    print_growth(KINDS[sys.argv[1]], int(sys.argv[2]))

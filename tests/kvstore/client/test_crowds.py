@@ -224,15 +224,16 @@ def run_threads(servers: str, work: Work, name: str, count: int) -> list[BaseExc
     [
         (run_tasks, 70),
         (run_threads, 8),
-        pytest.param(run_tasks, 5000, marks=pytest.mark.slow),
+        pytest.param(run_tasks, 1000, marks=pytest.mark.slow),
         pytest.param(run_threads, 200, marks=pytest.mark.slow),
+        pytest.param(run_tasks, 5000, marks=pytest.mark.exhaustive),
     ],
 )
 def test_crowd_gets_no_error(
     real_cluster: Cluster, run: Callable[..., list[BaseException | None]], count: int, work: Work
 ) -> None:
-    count = min(count, MAX_CALLERS.get(work, count))
-    errors = run(real_cluster.servers, work, f"{work.__name__}/{count}", count)
+    name = f"{work.__name__}/{count}"
+    errors = run(real_cluster.servers, work, name, min(count, MAX_CALLERS.get(work, count)))
     assert not Counter(repr(error) for error in errors if error is not None)
 
 

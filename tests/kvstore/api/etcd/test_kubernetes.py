@@ -13,7 +13,7 @@ from tests.kvstore.api.etcd.control_plane import PROGRAMS, ControlPlane, version
 from tests.kvstore.api.etcd.nodes import ApiCluster
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.exhaustive,
     pytest.mark.skipif(
         not all(PROGRAMS.values()),
         reason="needs Kubernetes: run .ci/install_kubernetes build/kubernetes",

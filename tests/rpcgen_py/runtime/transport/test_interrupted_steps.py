@@ -137,6 +137,7 @@ def obstacle(
         yield obstacle
 
 
+@pytest.mark.pairwise
 @pytest.mark.parametrize(
     ("kind", "end"),
     [
