@@ -55,14 +55,7 @@ class Expiry:
     expected: bytes
 
 
-@dataclass(frozen=True)
-class Truncate:
-    """The first step of saving a file. Readers may see it empty until it holds `saved`."""
-
-    saved: bytes
-
-
-Action: TypeAlias = Read | Write | Swap | Expiry | Truncate
+Action: TypeAlias = Read | Write | Swap | Expiry
 
 
 @dataclass(frozen=True)
@@ -217,8 +210,6 @@ def _possible_values(call: Call, value: bytes | None) -> list[bytes | None]:
             return [new_value if succeeds else value]
         case Expiry(expected=expected):
             return [None if value == expected else value]
-        case Truncate(saved=saved):
-            return [value] if value == saved else [value, b""]
 
 
 def _explain(key: bytes, calls: list[Call], index: int) -> str:

@@ -18,7 +18,6 @@ from tests.linearizability.checker import (
     NotLinearizable,
     Read,
     Swap,
-    Truncate,
     Undecided,
     Write,
     check,
@@ -30,7 +29,6 @@ ACTIONS: dict[str, Callable[..., Action]] = {
     "write": Write,
     "read": Read,
     "expire": Expiry,
-    "truncate": Truncate,
     "swap": partial(Swap, swapped=True),
     "swap-not": partial(Swap, swapped=False),
 }
@@ -41,17 +39,15 @@ def history(text: str) -> list[Call]:
 
     `swap none a` is a successful compare-and-swap from no value to "a"; `swap-not` is a failed one.
     If the call never ends, its result is unknown, and both mean the same. `expire a` is the expiry
-    of the lease under which "a" was put. `truncate a` means that the key may be empty until someone
-    writes "a". The default key is k; a prefix selects another, as in `y:0-1 read a`.
+    of the lease under which "a" was put. The default key is k; a prefix selects another, as in
+    `y:0-1 read a`.
     """
     calls = []
     for call_text in filter(None, text.split("; ")):
         times, action, *values = call_text.split()
         *key, span = times.split(":")
         start, end = span.split("-")
-        parsed_values = [
-            {"none": None, "empty": b""}.get(value, value.encode()) for value in values
-        ]
+        parsed_values = [None if value == "none" else value.encode() for value in values]
         period = float(start), float(end or NEVER)
         calls.append(Call((key or ["k"])[0].encode(), ACTIONS[action](*parsed_values), *period))
     return calls
@@ -74,9 +70,6 @@ LINEARIZABLE = {
     "a lease that expires after its key was written again": (
         "0-1 write a; 2-3 write b; 4-5 expire a; 6-7 read b"
     ),
-    "a file that is empty while it is saved": (
-        "0-1 write a; 2-9 truncate b; 3-4 read a; 5-6 read empty; 7-8 write b; 10-11 read b"
-    ),
     "hundreds of concurrent reads": (
         "0-9 write a" + "; 1-9 read none" * 100 + "; 1-9 read a" * 100
     ),
@@ -91,7 +84,6 @@ NOT_LINEARIZABLE = {
     "a value that reappears": "0-9 write a; 1-2 read a; 3-4 read none",
     "a write done twice": "0-1 write a; 2-3 write b; 4-5 read b; 6-7 read a",
     "a deleted key that comes back": "0-1 write a; 2-3 write none; 4-5 read a",
-    "a file that is empty after it was saved": "2-9 truncate b; 7-8 write b; 10-11 read empty",
     "a lease that expired early": "0-1 write a; 2-3 read none; 4-5 expire a",
     "a lease that deleted a newer value": "0-1 write a; 2-3 write b; 4-5 expire a; 6-7 read none",
     "a key that outlives its lease": "0-1 write a; 2-3 expire a; 4-5 read a",
