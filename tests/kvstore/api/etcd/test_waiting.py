@@ -194,6 +194,7 @@ async def test_abandoned_lock_is_not_repeated_with_next_leader() -> None:
     call = start_lock(node)
     await eventually(lambda: node.proposals)
     call.cancel()
+    await asyncio.sleep(0)  # let the cancellation arrive before a retry that is already due
     node.leader_id, node.error = 1, NodeError(kv.KV_NO_SPACE, "")
     await asyncio.wait([call])
     assert len(node.proposals) == 1
