@@ -8,6 +8,7 @@ remaining arguments.
 from __future__ import annotations
 
 import sys
+import threading
 from typing import Any
 
 import pytest
@@ -61,6 +62,15 @@ def keep_changed_keys(apply: Any, self: Any, _changes: Any) -> None:
 async def assume_etcd_is_unchanged(check_policy: Any, engine: Any) -> Any:
     """Renew the age of the shared memory without asking etcd for its revision."""
     return engine.hot_keys.revision or await check_policy(engine)
+
+
+@replaces("kvstore.engine.cluster.replica.replica.Replica._change_members")
+def hang_disk_after_removal(change_members: Any, self: Any, entry: Any) -> None:
+    """On the leader, let no write end once a member is removed. This is a fault, not a bug."""
+    member_count = len(self.state_machine.members)
+    change_members(self, entry)
+    if self.is_leader and len(self.state_machine.members) < member_count:
+        self._interfaces.log.write = lambda _: threading.Event().wait()
 
 
 def main(rule: str, program: str, *arguments: str) -> int:

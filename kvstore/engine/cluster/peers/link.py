@@ -42,7 +42,7 @@ class ChannelContext(NamedTuple):
     """The objects that all channels of this node share.
 
     `address` returns a node's address, or "" if it is unknown. `warn` gets problems that only an
-    operator can solve.
+    operator can solve, and `on_membership` the members according to a node that rejects this one.
     """
 
     local_node: NodeInterface
@@ -51,6 +51,7 @@ class ChannelContext(NamedTuple):
     gossip: MemberGossip
     address: Callable[[int], str]
     warn: Callable[[str], None]
+    on_membership: Callable[[raft.membership], None]
 
 
 class MemberLink:
@@ -194,9 +195,7 @@ class MemberChannel:
             reply = await connection.handshake(context.rules, self._node_id, STEP_TIMEOUT)
             if not self._accept(reply):
                 if reply.code == raft.HELLO_NOT_A_MEMBER:
-                    context.local_node.replica.local_membership.compare(
-                        await connection.call(_MEMBERSHIP, None, STEP_TIMEOUT)
-                    )
+                    context.on_membership(await connection.call(_MEMBERSHIP, None, STEP_TIMEOUT))
                 if self.cluster_id_mismatch and await context.local_node.has_quorum(STEP_TIMEOUT):
                     # `has_quorum` tells a stray cluster at this member's address to stop.
                     await connection.handshake(

@@ -68,7 +68,13 @@ class Peers:
         self._members: dict[int, MemberLink] = {}
         self.gossip = MemberGossip(rules, node, self._get_connection, clock)
         self._channel_context = ChannelContext(
-            node, rules, credentials, self.gossip, self.address, self._warn_once
+            node,
+            rules,
+            credentials,
+            self.gossip,
+            self.address,
+            self._warn_once,
+            self._on_membership,
         )
         self._last_active: dict[int, int] = {}
         self._claim_message = ""
@@ -154,7 +160,7 @@ class Peers:
         self._info_sync.sync()
         for text in self.duplicate_members().values():
             self._warn_once(text)
-        if not self._node.replica.leader:
+        if self._node.replica.local_membership.is_in_doubt:
             self._request_membership()
         for node_id, member in self._members.items():
             member.send_keepalive()
@@ -164,8 +170,8 @@ class Peers:
     def _request_membership(self) -> None:
         """Request the list of members from all members.
 
-        This is how a node finds out that it was removed: it gets no more Raft messages, not even
-        the entry that removes it, and its connections stay open.
+        This is how a node finds out that it was removed: it gets no more Raft messages, often not
+        even the entry that removes it, and its connections stay open.
         """
         for node_id, member in self._members.items():
             if member.bulk_channel.connection is not None:

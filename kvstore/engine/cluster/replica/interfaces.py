@@ -6,9 +6,11 @@ depends on an event loop. All calls and callbacks are made in one thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
+
+from kvstore.raft.ready import Append
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -18,7 +20,6 @@ if TYPE_CHECKING:
     from kvstore.engine.errors import NodeError
     from kvstore.hotcache.interfaces import Touched
     from kvstore.mvcc.state_machine import StateMachine
-    from kvstore.raft.ready import Append
 
 
 Result = TypeVar("Result")
@@ -50,6 +51,10 @@ class Scheduler(Protocol):
 
     def call_soon_after_io(self, callback: Callable[[], None], /) -> object:
         """Call `callback` in this thread in a few milliseconds, so that I/O is handled first."""
+
+
+COMMIT_INDEX: Final = Append(entries=(), hard_state=None, snapshot=None, responses=(), stored=None)
+"""An empty append. With `must_sync`, it makes the commit index of earlier appends durable."""
 
 
 class LogPort(Protocol):

@@ -15,7 +15,7 @@ from kvstore.engine.results import NodeHealth
 from kvstore.mvcc.members import members_of, snapshot_members
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from kvstore.engine.cluster.replica.context import ReplicaContext
     from kvstore.engine.cluster.replica.options import ReplicaOptions
@@ -240,21 +240,34 @@ REMOVED_REASON: Final = "it was removed from its cluster"
 class LocalMembership:
     """This node's own membership. If the node is removed, it stops permanently.
 
+    It does not stop as soon as it applies its removal, because the others may need its vote after a
+    restart. It waits until a leader has confirmed the change (see `proposals`), and says so.
+
     A node with the same id but another data directory is another member.
     """
 
-    def __init__(self, options: ReplicaOptions, replica: ReplicaContext) -> None:
+    def __init__(
+        self, options: ReplicaOptions, replica: ReplicaContext, is_confirmed: Callable[[], bool]
+    ) -> None:
+        """`is_confirmed` returns True if this node leads, and has confirmed its members."""
+        self._is_confirmed = is_confirmed
         self._node_id, self._directory_id = options.node_id, options.directory_id
         self._replica = replica
-        self._was_member = False
         self.removed = False
         """True if this node was removed from its cluster, and has stopped permanently."""
 
+    @property
+    def is_in_doubt(self) -> bool:
+        """True if this node may have been removed, and should ask the others for the members."""
+        replica = self._replica
+        return not replica.raft.state.lead or self._node_id not in replica.state_machine.members
+
     def describe(self) -> raft.membership:
-        """Return the members of the cluster, for another node to `compare`."""
+        """Return the members for another node to `compare`, with index 0 unless confirmed."""
         state_machine = self._replica.state_machine
         infos = snapshot_members(state_machine.members, state_machine.highest_member)
-        return raft.membership(state_machine.applied_index, state_machine.conf_state, infos)
+        index = state_machine.applied_index if self._is_confirmed() else 0
+        return raft.membership(index, state_machine.conf_state, infos)
 
     def compare(self, peer_membership: raft.membership) -> None:
         """Compare another member's configuration with this node's. Stop if this node was removed.
@@ -271,22 +284,10 @@ class LocalMembership:
                 or any(info.node >= self._node_id for info in peer_membership.infos)
             )
         ):
-            self._leave()
-
-    def before_change(self) -> None:
-        """Record whether this node is a member before a membership change is applied."""
-        self._was_member = self._is_member()
-
-    def after_change(self) -> None:
-        """Stop if the change has removed this node."""
-        if self._was_member and self._node_id not in self._replica.state_machine.members:
-            self._leave()
+            self.removed = True
+            self._replica.fail(REMOVED_REASON)
 
     def _is_member(self) -> bool:
         """Return True if this node, with this data directory, is a member as of the applied log."""
         info = self._replica.state_machine.members.get(self._node_id)
         return info is not None and info.directory_id == self._directory_id
-
-    def _leave(self) -> None:
-        self.removed = True
-        self._replica.fail(REMOVED_REASON)

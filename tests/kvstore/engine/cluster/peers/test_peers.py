@@ -332,7 +332,7 @@ async def test_unknown_members_are_found_through_seed(members: MemberPair, third
         members=records.members(1, 2, 3),
         infos=(first.rules.local_info, second.rules.local_info),
     )
-    third.replica.leader = 0
+    third.replica.is_in_doubt = True
     third.join(CLUSTER, third.rules.local_info)
     third.highest_id = 0  # so the others may have been added later
     await wait_until(lambda: third.connections.last_active(1) and third.connections.last_active(2))

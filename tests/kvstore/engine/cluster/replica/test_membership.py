@@ -19,7 +19,7 @@ from kvstore.mvcc.members import snapshot_members
 from kvstore.storage.directory import NO_DIRECTORY_ID
 from tests.kvstore.engine.cluster.peers.fake_replicas import info
 from tests.kvstore.engine.cluster.replica.group import SECOND, Group, Member
-from tests.kvstore.records import member_change, members, message
+from tests.kvstore.records import member_change, members
 
 pytestmark = pytest.mark.core
 
@@ -229,26 +229,52 @@ def test_new_node_is_removed_only_by_members_that_know_its_id(highest: int) -> N
     assert new_node.replica.local_membership.removed is (highest >= 4)
 
 
-@pytest.mark.parametrize("logged_id", [DIRECTORY_ID, OTHER_DIRECTORY_ID])
-def test_node_stops_after_applying_its_removal(logged_id: bytes) -> None:
-    group, node = settled_group(logged_id=logged_id)
+def test_removed_node_stays_until_the_leader_confirms() -> None:
+    group, node = settled_group()
     leader = group.settle()
-    assert leader is not node
-    change(group, member_change(raft.CONF_CHANGE_REMOVE_NODE, 3))
-    # The leader stops sending to a removed node, but the node may already have received the rest.
-    entries = leader.core.entries(
-        node.replica.raft.status().last_index + 1, leader.replica.raft.status().last_index
-    )
-    status = node.replica.raft.status()
-    term = leader.replica.term
-    rest = {"index": status.last_index, "commit": leader.replica.raft.status().committed}
-    append = message(
-        raft.MESSAGE_APPEND, 3, leader.id, term=term, log_term=term, entries=entries, **rest
-    )
-    node.replica.step(append)
-    group.run(SECOND)
-    assert 3 not in node.replica.state_machine.members
-    assert node.replica.local_membership.removed is (logged_id == DIRECTORY_ID)
+    (follower,) = (other for other in group.followers() if other is not node)
+    membership = node.replica.local_membership
+    responses = group.propose_members(leader, member_change(raft.CONF_CHANGE_REMOVE_NODE, 3))
+    group.wait_until(lambda: 3 not in leader.replica.state_machine.members)
+    group.hold_disks(follower)
+    group.run(SECOND // 2)
+    assert membership.is_in_doubt
+    for other in leader, follower:
+        membership.compare(other.replica.local_membership.describe())
+    assert not responses
+    assert not membership.removed
+    group.release_disks()
+    assert group.wait_for(responses) is None
+    membership.compare(leader.replica.local_membership.describe())
+    assert node.failure_reason == REMOVED_REASON
+
+
+@pytest.mark.parametrize("is_disk_hung", [False, True])
+def test_outcome_of_unconfirmed_change_is_unknown(*, is_disk_hung: bool) -> None:
+    group, node = settled_group()
+    leader = group.settle()
+    (follower,) = (other for other in group.followers() if other is not node)
+    responses = group.propose_members(leader, member_change(raft.CONF_CHANGE_REMOVE_NODE, 3))
+    group.wait_until(lambda: 3 not in leader.replica.state_machine.members)
+    if is_disk_hung:
+        group.hold_disks(follower)
+    else:
+        group.cut_off(follower.id)
+    assert group.wait_for(responses).executed == kv.KV_EXECUTED_UNKNOWN
+    group.release_disks()
+    group.heal()
+    group.run(5 * SECOND)
+    assert group.settle_among().replica.proposals.is_membership_confirmed()
+
+
+def test_change_does_not_wait_for_a_node_that_is_down() -> None:
+    group, leader = Group.settled(5)
+    down, removed, *_ = group.followers()
+    down.crash()
+    start = group.now
+    change(group, member_change(raft.CONF_CHANGE_REMOVE_NODE, removed.id))
+    assert group.now - start < SECOND // 10
+    assert removed.id not in leader.replica.state_machine.members
 
 
 @pytest.mark.parametrize(("term", "index", "lacks"), [(0, 0, False), (1, 0, True), (0, 1, True)])
