@@ -59,7 +59,8 @@ class EtcdOperations:
 
     async def list_members(self, call: Any) -> admin.admin_members_result:
         """Return the members of etcd. One counts as reachable if it answers this node."""
-        reply = await self._client.call(MEMBER_LIST, pb.MemberListRequest(), call.wait_deadline)
+        request = pb.MemberListRequest(linearizable=True)  # etcd 3.4 ignores this
+        reply = await self._client.call(MEMBER_LIST, request, call.wait_deadline)
         states = (await self._states(call)).values()
         indices = {state.header.member_id: state.raftAppliedIndex for state in states}
         members = tuple(
