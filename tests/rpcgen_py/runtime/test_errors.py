@@ -24,6 +24,7 @@ from sunrpc_calc._generated.calc import (
     answer_CALC_DIVISION_BY_ZERO,
     answer_CALC_OK,
     answer_default,
+    operands,
 )
 
 pytestmark = pytest.mark.core
@@ -120,6 +121,12 @@ def test_enum_status_is_shown_by_name() -> None:
 def test_errors_can_be_pickled(error: errors.RpcError) -> None:
     copied = pickle.loads(pickle.dumps(error))  # noqa: S301 (our own data)
     assert (type(copied), str(copied), vars(copied)) == (type(error), str(error), vars(error))
+
+
+def test_repr_of_codec_error_names_field() -> None:
+    with pytest.raises(errors.XdrError) as caught:
+        operands(1, 1 << 40).to_xdr()
+    assert repr(caught.value) == f"XdrError({caught.value.detail!r}, ('b',))"
 
 
 @pytest.mark.parametrize(
