@@ -6,6 +6,7 @@ import contextlib
 import socket
 import struct
 import sys
+from array import array
 from ipaddress import ip_address, ip_network
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -30,9 +31,10 @@ MAX_REPLIES: Final = 1024
 """Default limit for the number of replies to one broadcast."""
 
 _RECEIVE_SIZE: Final = 65536  # larger than any datagram
-_SIOCGIFADDR: Final = 0x8915
+_IFREQ_SIZE: Final = struct.calcsize("16sLLHBBB0L")
+_SIOCGIFCONF: Final = 0x8912
 _SIOCGIFNETMASK: Final = 0x891B
-"""ioctl requests for the address and the netmask of a network interface (netdevice(7))."""
+"""ioctl requests for all IPv4 addresses, and for the netmask of one (netdevice(7))."""
 
 
 def broadcast(
@@ -120,22 +122,23 @@ def _send(sock: socket.socket, datagram: memoryview, targets: list[SocketAddress
 
 def _broadcast_addresses(port: int) -> list[AddrInfo]:
     """Return the IPv4 broadcast address of each of this host's networks."""
-    addresses: list[str] = []
+    addresses: set[str] = set()
     if sys.platform == "linux":
         import fcntl
 
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            for _, name in socket.if_nameindex():
-                # `struct ifreq`: the interface's name, and room for a `struct sockaddr_in`, which
-                # has the address in its bytes 4 to 7
-                ifreq = struct.pack("16s24x", name.encode())
-                with contextlib.suppress(OSError):  # the interface has no IPv4 address
-                    address, mask = (
-                        ip_address(fcntl.ioctl(probe.fileno(), request, ifreq)[20:24])
-                        for request in (_SIOCGIFADDR, _SIOCGIFNETMASK)
-                    )
+            # One `struct ifreq` for each address: the interface's name in 16 bytes, and a
+            # `struct sockaddr_in`, which has the address in its bytes 4 to 7
+            table = array("B", bytes(_IFREQ_SIZE * 1024))
+            ifconf = struct.pack("iP", len(table), table.buffer_info()[0])
+            length, _ = struct.unpack("iP", fcntl.ioctl(probe.fileno(), _SIOCGIFCONF, ifconf))
+            for start in range(0, length, _IFREQ_SIZE):
+                ifreq = table[start : start + _IFREQ_SIZE].tobytes()
+                with contextlib.suppress(OSError):  # the address is gone
+                    address = ip_address(ifreq[20:24])
+                    mask = ip_address(fcntl.ioctl(probe.fileno(), _SIOCGIFNETMASK, ifreq)[20:24])
                     network = ip_network(f"{address}/{mask}", strict=False)
                     # A network of one or two hosts has no broadcast address (RFC 3021).
                     if not address.is_loopback and network.num_addresses > 2:
-                        addresses.append(str(network.broadcast_address))
-    return [(socket.AF_INET, (host, port)) for host in addresses or ["255.255.255.255"]]
+                        addresses.add(str(network.broadcast_address))
+    return [(socket.AF_INET, (host, port)) for host in sorted(addresses) or ["255.255.255.255"]]
