@@ -63,6 +63,12 @@ def test_empty_argument_is_not_a_default(
 
 
 @pytest.mark.usefixtures("store")
+def test_del_of_pattern_suggests_prefix(kvd: Kvd) -> None:
+    result = kvctl("del", "c/*", server=kvd.server)
+    assert (result.returncode, result.stdout, b"--prefix" in result.stderr) == (0, b"0\n", True)
+
+
+@pytest.mark.usefixtures("store")
 @pytest.mark.parametrize("names", [(), ("other",)])
 def test_push_of_wrong_directory_deletes_nothing(kvd: Kvd, names: tuple[str, ...]) -> None:
     for name in names:
