@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore._generated import kv
 from kvstore.cli import txn
+from kvstore.client import changes
 from kvstore.errors import InvalidRequestError
 from tests.kvstore.changes import (
     compare,
@@ -96,6 +99,9 @@ INVALID_JSON = [
         "success[0]: use exactly one of put",
     ),
     ('{"success": [{"del": {"key": "", "prefix": true}}]}', "success[0]: KEY is missing or empty"),
+    ('{"success": [{"del": {"all": true, "end": "m"}}]}', "success[0]: --all deletes all keys"),
+    ('{"compare": [], "success": [], "compare": []}', "the field 'compare' appears twice"),
+    ('{"success": [{"del": {"key": "a", "key": "b"}}]}', "the field 'key' appears twice"),
     ('{"failure": [{"get": {"key": ""}}]}', "failure[0]: the key is empty"),
     ('{"compare": [{"key": "k", "target": "age", "number": 1}]}', "`$.compare[0].target`"),
     (
@@ -111,6 +117,12 @@ def test_error_names_field(text: str, message: str) -> None:
     with pytest.raises(InvalidRequestError) as exc_info:
         txn.parse(text)
     assert message in str(exc_info.value)
+
+
+def test_long_transaction_gets_advice() -> None:
+    operation = txn.parse(json.dumps({"failure": [{"get": {"key": "k"}}] * 129}))
+    with pytest.raises(InvalidRequestError, match=r"has 129 .* 128; split it"):
+        changes.txn(operation, "all")
 
 
 @pytest.mark.slow
