@@ -102,11 +102,11 @@ class PrivateHost:
             pytest.skip("needs ip (iproute2)")
         if rpcbind and not shutil.which("rpcbind"):
             pytest.skip(NEEDS_RPCBIND)
-        self._has_rpcbind = rpcbind
+        self.has_rpcbind = rpcbind
         self._processes: list[subprocess.Popen[str]] = []
 
     def __enter__(self) -> Self:
-        script = SETUP + (RPCBIND if self._has_rpcbind else NO_RPCBIND)
+        script = SETUP + (RPCBIND if self.has_rpcbind else NO_RPCBIND)
         self._holder = subprocess.Popen(
             ["unshare", "--net", "--mount", "--ipc", "sh", "-c", script]
         )
@@ -141,7 +141,7 @@ class PrivateHost:
         return [int(number) for number in numbers if network_of(number) == network]
 
     def _wait_until_ready(self) -> None:
-        name = "rpcbind" if self._has_rpcbind else "sleep"
+        name = "rpcbind" if self.has_rpcbind else "sleep"
         comm = Path(f"/proc/{self._holder.pid}/comm")
         sockets = Path(f"/proc/{self._holder.pid}/net/tcp")
         end = time.monotonic() + READY_WITHIN
@@ -149,7 +149,7 @@ class PrivateHost:
             if self._holder.poll() is not None:
                 break
             if comm.read_text().strip() == name and (
-                not self._has_rpcbind or RPCBIND_LISTENS in sockets.read_text()
+                not self.has_rpcbind or RPCBIND_LISTENS in sockets.read_text()
             ):
                 return
             time.sleep(0.01)
