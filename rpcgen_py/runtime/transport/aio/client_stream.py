@@ -123,7 +123,8 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
         self._enter_loop()
         self._core.closed = True
         for scheduled in (self._shared_task, self._reconnect_timer):
-            if scheduled is not None:
+            # If `on_connect` is the caller, let it finish.
+            if scheduled is not None and scheduled is not _on_connect_task.get():
                 scheduled.cancel()
         for link in self._links:
             link.fail_calls("closed by this client")
