@@ -34,7 +34,6 @@ _RECEIVE_SIZE: Final = 96 * 1024
 _MAX_SEND_SIZE: Final = 1 << 18
 """Maximum number of bytes to send at once."""
 
-_PEEK: Final = int(socket.MSG_PEEK)
 _send, _receive = socket.socket.send, socket.socket.recv
 
 
@@ -55,7 +54,6 @@ class TlsSocket(socket.socket):
         self._encrypt, self._decrypt = session.encrypt, session.decrypt
         self._session_lock = threading.Lock()
         self._unsent: memoryview | bytes = b""
-        self._peeked = b""
         self._owner_pid = os.getpid()
 
     def send(self, data: Any, flags: int = 0, /) -> int:
@@ -91,18 +89,13 @@ class TlsSocket(socket.socket):
 
     def recv(self, size: int, flags: int = 0, /) -> bytes:
         """Receive and decrypt data."""
-        data = self._peeked
-        if not data:
-            if self._session.ended:
-                return b""
-            received = _receive(self, _RECEIVE_SIZE, flags & DONT_WAIT)
-            if not received:
-                return b""
-            with self._session_lock:
-                data = self._decrypt(received)
-            if not data and not self._session.ended:
-                raise BlockingIOError(errno.EAGAIN, "only a part of a TLS record has arrived")
-        self._peeked = data if flags & _PEEK else b""
+        received = b"" if self._session.ended else _receive(self, _RECEIVE_SIZE, flags & DONT_WAIT)
+        if not received:
+            return b""
+        with self._session_lock:
+            data = self._decrypt(received)
+        if not data and not self._session.ended:
+            raise BlockingIOError(errno.EAGAIN, "only a part of a TLS record has arrived")
         return data
 
     def shutdown(self, how: int, /) -> None:
