@@ -46,13 +46,15 @@ class ReadWriteLock(PickledByName):
     First come, first served: adjacent readers in the queue read together, and nobody overtakes.
     So neither readers nor writers starve. In a coroutine, write `async with`.
 
-    `mode` sets the permission bits. Several users pass the same `mode` and `owner`.
+    `mode`, `owner` and `persistent` work as for `Mutex`.
 
     If a signal handler raises (such as `KeyboardInterrupt`) just as a `with` block exits, the lock
     may stay held until the `except` block that catches the exception ends.
     """
 
-    def __init__(self, name: str, *, mode: int = 0o600, owner: int | None = None) -> None:
+    def __init__(
+        self, name: str, *, mode: int = 0o600, owner: int | None = None, persistent: bool = False
+    ) -> None:
         with NamedObject.opening("rwlock", name, QUEUE_SIZE + 1, mode=mode, owner=owner) as shared:
             self._death_flag = death_flag = shared.memory[QUEUE_SIZE:]
 
@@ -62,6 +64,8 @@ class ReadWriteLock(PickledByName):
 
             self._name = f"rwlock {name}"
             self._queue = WaitQueue(shared, _admit, on_death, name=self._name)
+        if persistent:
+            shared.persist()
         self._shared = shared
         self._holders = set[int]()
 
@@ -151,14 +155,20 @@ class FairSemaphore(PickledByName):
     own permit, and other tasks run while one waits.
 
     If a holder dies, its permit becomes free. If `size` is None, the semaphore must already exist.
-    `mode` sets the permission bits. Several users pass the same `mode` and `owner`.
+    `mode`, `owner` and `persistent` work as for `Mutex`.
 
     If a signal handler raises (such as `KeyboardInterrupt`) just as the block of `pool.permit()`
     exits, the permit may stay held until the `except` block that catches the exception ends.
     """
 
     def __init__(
-        self, name: str, size: int | None = None, *, mode: int = 0o600, owner: int | None = None
+        self,
+        name: str,
+        size: int | None = None,
+        *,
+        mode: int = 0o600,
+        owner: int | None = None,
+        persistent: bool = False,
     ) -> None:
         if size is not None and size < 1:
             raise ValueError(f"size {size}: use at least 1")
@@ -170,6 +180,8 @@ class FairSemaphore(PickledByName):
             ]
             self.size = permit_count = len(self._permit_locks)
             self._queue = WaitQueue(shared, lambda _: permit_count, name=f"pool {name}")
+        if persistent:
+            shared.persist()
         self._shared = shared
         self._file = str(shared.path)
         self._blocks = AsyncBlocks()

@@ -6,10 +6,11 @@ with `shm_open`. It holds a header and the memory that the users share:
     0      "ipcobjs1"
     8      length of the following list in bytes (little endian)
     16     the kernel objects that belong to it, one per line, such as "posix-queue /NAME"
+    4095   1 if the object is persistent
     4096   the object's memory
 
 Each process that uses the object holds a lock on the file (`ofd_locks`), which the kernel releases
-when the process dies. If a process finds no other user, it recreates or removes the object.
+when the process dies. Without other users, a non-persistent object is recreated or removed.
 
 Users share an object by passing the same `owner` and a mode that lets them write. Whoever comes
 first creates the file, under the owner's UID.
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
 DIRECTORY: Final = Path("/dev/shm")  # noqa: S108 (where shm_open creates its files)
 HEADER_SIZE: Final = 4096
 MAX_NAME: Final = 100
+_PERSISTENT_FLAG: Final = HEADER_SIZE - 1
 _MAGIC: Final = b"ipcobjs1"
 _SHARING_ADVICE: Final = (
     "to share it, pass mode=0o666 in all programs, or 0o660 if they run with the same group; or "
@@ -127,7 +129,7 @@ class NamedObject(DescriptorOwner):
     ) -> Iterator[Self]:
         """Open an object of `size` bytes, or create it.
 
-        If `size` is None, the object must already be open in some process.
+        If `size` is None, the object must already exist.
 
         Other processes cannot open or remove it before the `with` block ends. The block has to
         initialise a new object. If it raises, the object is closed.
@@ -152,7 +154,7 @@ class NamedObject(DescriptorOwner):
             try:
                 descriptor = _open_locked(path, mode, create=create, joint_mode=joint_mode)
                 shared.descriptor = descriptor
-                shared.is_new = try_lock_exclusive(descriptor)
+                shared.is_new = not _is_persistent(descriptor) and try_lock_exclusive(descriptor)
                 if shared.is_new:
                     if is_joint:
                         check_single_owner(path)
@@ -177,7 +179,7 @@ class NamedObject(DescriptorOwner):
         """
         end = 16 + int.from_bytes(self.map[8:16], "little")
         line = f"{kind} {name}\n".encode()
-        if end + len(line) > HEADER_SIZE:
+        if end + len(line) > _PERSISTENT_FLAG:
             raise IpcError(f"{display_name(self.path)}: too many kernel objects")
         self.map[end : end + len(line)] = line
         self.map[8:16] = (end + len(line) - 16).to_bytes(8, "little")
@@ -223,6 +225,10 @@ class NamedObject(DescriptorOwner):
         for shared in abandoned[:-1]:
             _kept_open.pop(shared, None)
         _kept_open[self] = ref(user)
+
+    def persist(self) -> None:
+        """Keep the initialised object even without users, until `clean` is told to remove it."""
+        self.map[_PERSISTENT_FLAG] = 1
 
     def close(self) -> None:
         """Close the object, and remove it if nobody else uses it. Safe to call more than once."""
@@ -303,6 +309,7 @@ class ObjectInfo(NamedTuple):
     size: int
     users: tuple[int, ...]
     in_use: bool
+    persistent: bool
 
 
 def list_objects() -> list[ObjectInfo]:
@@ -314,23 +321,29 @@ def list_objects() -> list[ObjectInfo]:
             kind, name = kind_and_name(path)
             with path.open("rb") as file:
                 size = path.stat().st_size + _additional_memory_size(file)
-                is_in_use = in_use(file.fileno())
-            objects.append(ObjectInfo(kind, name, size, tuple(sorted(users[str(path)])), is_in_use))
+                state = in_use(file.fileno()), _is_persistent(file.fileno())
+            objects.append(ObjectInfo(kind, name, size, tuple(sorted(users[str(path)])), *state))
     return objects
 
 
 def clean(
-    names: str = "*", *, kind: str = "*", min_age: float = 0.0, by_force: bool = False
+    names: str = "*",
+    *,
+    kind: str = "*",
+    min_age: float = 0.0,
+    by_force: bool = False,
+    persistent: bool = False,
 ) -> list[tuple[str, str]]:
     """Remove the objects that no process uses. Return their kinds and names.
 
     `names` and `kind` are patterns (`fnmatch`) that select the objects. Objects created less than
-    `min_age` seconds ago are kept. Use `by_force`, which ignores locks, only if all users are dead.
+    `min_age` seconds ago are kept, as are persistent ones unless you pass `persistent`. Use
+    `by_force`, which ignores locks, only if all users are dead.
     """
     return [
         kind_and_name(path)
         for path in _files(names, kind)
-        if remove_unused(path, min_age=min_age, by_force=by_force)
+        if remove_unused(path, min_age=min_age, by_force=by_force, persistent=persistent)
     ]
 
 
@@ -378,11 +391,12 @@ def list_kernel_objects(header: bytes) -> Iterator[tuple[str, str]]:
         yield kind, name
 
 
-def remove_unused(path: Path, *, min_age: float = 0.0, by_force: bool = False) -> bool:
+def remove_unused(
+    path: Path, *, min_age: float = 0.0, by_force: bool = False, persistent: bool = False
+) -> bool:
     """Remove the object with that file if no process uses it. Return whether it was removed.
 
-    An object created less than `min_age` seconds ago is kept. Use `by_force`, which ignores locks,
-    only if all its users are dead.
+    The options are those of `clean`.
     """
     with fork_lock():
         try:
@@ -392,9 +406,10 @@ def remove_unused(path: Path, *, min_age: float = 0.0, by_force: bool = False) -
         try:
             if min_age and time.time() - os.fstat(descriptor).st_mtime < min_age:
                 return False
-            if by_force:
-                _remove(path, descriptor)
-            return by_force or _remove_if_unused(path, descriptor, wait=False)
+            if not by_force:
+                return _remove_if_unused(path, descriptor, wait=False, persistent=persistent)
+            _remove(path, descriptor)
+            return True
         finally:
             os.close(descriptor)
 
@@ -484,9 +499,14 @@ def _check_format(path: Path, descriptor: int) -> None:
 
 def _check_size(path: Path, descriptor: int, size: int) -> None:
     if os.fstat(descriptor).st_size != HEADER_SIZE + size:
-        raise ObjectExistsError(
-            f"{display_name(path)}: in use with another size; use the same settings in all programs"
-        )
+        problem = "in use with another size; use the same settings in all programs"
+        if _is_persistent(descriptor):
+            problem += ", or remove it with `ipc_suite clean --persistent NAME`"
+        raise ObjectExistsError(f"{display_name(path)}: {problem}")
+
+
+def _is_persistent(descriptor: int) -> bool:
+    return os.pread(descriptor, 1, _PERSISTENT_FLAG) == b"\1"
 
 
 def _read(path: Path, descriptor: int) -> bytes:
@@ -506,7 +526,9 @@ def _remove_kernel_objects(path: Path, descriptor: int) -> None:
             remove(kind, name, path, status.st_mode)
 
 
-def _remove_if_unused(path: Path, descriptor: int, *, wait: bool = True) -> bool:
+def _remove_if_unused(
+    path: Path, descriptor: int, *, wait: bool = True, persistent: bool = False
+) -> bool:
     """Remove an object if no other process uses it. Return whether it was removed.
 
     If its file is already gone, remove only the kernel objects: a new object may have the path.
@@ -515,6 +537,8 @@ def _remove_if_unused(path: Path, descriptor: int, *, wait: bool = True) -> bool
         return False
     if not os.fstat(descriptor).st_nlink:
         _remove_kernel_objects(path, descriptor)
+        return False
+    if _is_persistent(descriptor) and not persistent:
         return False
     _remove(path, descriptor)
     return True
