@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import socket
 import threading
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -108,7 +110,10 @@ class CoreChannel:
         self._send(self._core.encode(procedure, args)[1])
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connection, and wake a thread that waits for a reply."""
+        if self.is_busy and self.pid == os.getpid():
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
 
     def _send(self, message: bytes) -> None:

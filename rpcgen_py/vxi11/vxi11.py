@@ -123,7 +123,8 @@ class Instrument:
     silent, and ConnectionError if it cannot be reached. After a restart of the instrument, the next
     call fails, because locks and settings are lost. The call after that creates a new link.
 
-    The link is destroyed by `close`, by garbage collection, or when the program exits.
+    Threads can share an instrument: each `ask` gets the reply to its own command. The link is
+    destroyed by `close`, by garbage collection, or when the program exits.
     """
 
     client: vxi11.DEVICE_CORE_1Client | None = None
@@ -151,23 +152,25 @@ class Instrument:
         self.abort_port = 0
         self.max_recv_size = 0
         self.max_read_len = MAX_READ_SIZE
+        self.__thread_locks: dict[int, threading.RLock] = {}
 
     def open(self) -> None:
         """Connect and create a link, unless that is done."""
-        if self.__has_link():
-            return
-        if (channel := self.__channel) is None:
-            channel = self.__channel = CoreChannel(self.host, self.timeout + _REPLY_MARGIN)
-            self.client = vxi11.DEVICE_CORE_1Client(channel)
-            _open_instruments[channel] = weakref.ref(self)
         request = vxi11.link_request(self.client_id, lock=False, lock_timeout=0, device=self.name)
-        try:
-            reply = self.__call(channel, "open", _CORE.CREATE_LINK, request)
-        except BaseException:
-            self.__disconnect()
-            raise
-        self.link, self.abort_port = reply.link, reply.abort_port
-        self.max_recv_size = min(reply.max_write, _MAX_WRITE_SIZE) or _MAX_WRITE_SIZE
+        with self.__thread_lock():
+            if self.__has_link():
+                return
+            if (channel := self.__channel) is None:
+                channel = self.__channel = CoreChannel(self.host, self.timeout + _REPLY_MARGIN)
+                self.client = vxi11.DEVICE_CORE_1Client(channel)
+                _open_instruments[channel] = weakref.ref(self)
+            try:
+                reply = self.__call(channel, "open", _CORE.CREATE_LINK, request)
+            except BaseException:
+                self.__disconnect()
+                raise
+            self.link, self.abort_port = reply.link, reply.abort_port
+            self.max_recv_size = min(reply.max_write, _MAX_WRITE_SIZE) or _MAX_WRITE_SIZE
 
     def close(self) -> None:
         """Disconnect from the instrument, releasing any lock. A later call connects again."""
@@ -190,54 +193,58 @@ class Instrument:
     def __getstate__(self) -> dict[str, Any]:
         """Return the settings, so that a copy creates its own link."""
         link_state = {"client", "link", "locked", "_Instrument__channel", "_Instrument__srq_server"}
-        return {name: value for name, value in vars(self).items() if name not in link_state}
+        settings = {name: value for name, value in vars(self).items() if name not in link_state}
+        return settings | {"_Instrument__thread_locks": {}}
 
     # ------------------------------------------------------------------ messages
 
     def write_raw(self, data: bytes | bytearray | memoryview) -> None:
         """Send bytes."""
         message = bytes(memoryview(data)) + self.__terminator()
-        channel, link = self.__open_link()
-        timeout = _milliseconds(self.timeout)
-        for start in range(0, len(message), self.max_recv_size):
-            part = message[start : start + self.max_recv_size]
-            flags = vxi11.WRITE_END if start + len(part) == len(message) else 0
-            request = vxi11.write_request(link, timeout, 0, flags, part)
-            reply = self.__call(channel, "write", _CORE.DEVICE_WRITE, request)
-            if reply.size < len(part):
-                raise Vxi11Exception(vxi11.IO_ERROR, f"write: {reply.size} of {len(part)} bytes")
+        with self.__thread_lock():
+            channel, link = self.__open_link()
+            timeout = _milliseconds(self.timeout)
+            for start in range(0, len(message), self.max_recv_size):
+                part = message[start : start + self.max_recv_size]
+                flags = vxi11.WRITE_END if start + len(part) == len(message) else 0
+                request = vxi11.write_request(link, timeout, 0, flags, part)
+                size = self.__call(channel, "write", _CORE.DEVICE_WRITE, request).size
+                if size < len(part):
+                    raise Vxi11Exception(vxi11.IO_ERROR, f"write: {size} of {len(part)} bytes")
 
     def read_raw(self, num: int = -1) -> bytes:
         """Return one message, or at most `num` bytes of it."""
-        channel, link = self.__open_link()
-        timeout = _milliseconds(self.timeout)
-        terminator = self.__terminator()[-1:]
-        flags = vxi11.USE_TERMINATOR if terminator else 0
-        data, last_data_time = bytearray(), monotonic()
-        while num <= 0 or len(data) < num:
-            size = self.max_read_len if num <= 0 else min(self.max_read_len, num - len(data))
-            request = vxi11.read_request(link, size, timeout, 0, flags, int.from_bytes(terminator))
-            try:
-                reply = self.__call(channel, "read", _CORE.DEVICE_READ, request)
-            except Vxi11Exception as error:
-                is_refused = error.err in {vxi11.PARAMETER_ERROR, vxi11.OUT_OF_RESOURCES}
-                if not is_refused or size <= self.max_recv_size:
-                    raise
-                self.max_read_len = self.max_recv_size  # this instrument limits reads, too
-                continue
-            data += reply.data
-            if reply.reason & (vxi11.READ_TO_END | vxi11.READ_TO_TERMINATOR):
-                break
-            if reply.data:
-                last_data_time = monotonic()
-            elif monotonic() - last_data_time > self.timeout:
-                raise Vxi11Exception(vxi11.IO_TIMEOUT, "read")
-        return bytes(data)
+        with self.__thread_lock():
+            channel, link = self.__open_link()
+            timeout = _milliseconds(self.timeout)
+            terminator = self.__terminator()[-1:]
+            flags, term_code = (vxi11.USE_TERMINATOR, terminator[0]) if terminator else (0, 0)
+            data, last_data_time = bytearray(), monotonic()
+            while num <= 0 or len(data) < num:
+                size = self.max_read_len if num <= 0 else min(self.max_read_len, num - len(data))
+                request = vxi11.read_request(link, size, timeout, 0, flags, term_code)
+                try:
+                    reply = self.__call(channel, "read", _CORE.DEVICE_READ, request)
+                except Vxi11Exception as error:
+                    is_refused = error.err in {vxi11.PARAMETER_ERROR, vxi11.OUT_OF_RESOURCES}
+                    if not is_refused or size <= self.max_recv_size:
+                        raise
+                    self.max_read_len = self.max_recv_size  # this instrument limits reads, too
+                    continue
+                data += reply.data
+                if reply.reason & (vxi11.READ_TO_END | vxi11.READ_TO_TERMINATOR):
+                    break
+                if reply.data:
+                    last_data_time = monotonic()
+                elif monotonic() - last_data_time > self.timeout:
+                    raise Vxi11Exception(vxi11.IO_TIMEOUT, "read")
+            return bytes(data)
 
     def ask_raw(self, data: bytes | bytearray | memoryview, num: int = -1) -> bytes:
         """Send bytes, and return the reply."""
-        self.write_raw(data)
-        return self.read_raw(num)
+        with self.__thread_lock():
+            self.write_raw(data)
+            return self.read_raw(num)
 
     def write(self, message: object, encoding: str = "utf-8") -> None:
         """Send a command, or a list of them. A value such as a number is sent as text."""
@@ -257,8 +264,9 @@ class Instrument:
         """Send a command, and return the reply. For a list of commands, return a list."""
         if isinstance(message, list | tuple):
             return [self.ask(command, num, encoding) for command in message]
-        self.write(message, encoding)
-        return self.read(num, encoding)
+        with self.__thread_lock():
+            self.write(message, encoding)
+            return self.read(num, encoding)
 
     # ------------------------------------------------------------------ control
 
@@ -334,7 +342,8 @@ class Instrument:
 
         if self.__srq_server is not None:
             self.disable_srq()
-        server = self.__srq_server = Server()
+        # A Keithley DMM6500 counts the record mark in the length of a request.
+        server = self.__srq_server = Server(record_marking="lenient")
         server.add(Receiver())
         port = server.listen(f"tcp://{channel.local_host}:0").port
         server.start()
@@ -353,7 +362,8 @@ class Instrument:
     def disable_srq(self) -> None:
         """Stop calling the function for service requests."""
         channel, link = self.__open_link()
-        request = vxi11.service_request_switch(link, enable=False, handle=b"")
+        # An empty handle is reported to crash a Keysight 34465A.
+        request = vxi11.service_request_switch(link, enable=False, handle=b"none")
         self.__stop_srq_server()
         self.__call(channel, "disable_srq", _CORE.DEVICE_ENABLE_SRQ, request)
         self.__call(channel, "disable_srq", _CORE.DESTROY_INTR_CHAN)
@@ -364,6 +374,11 @@ class Instrument:
             server.stop()
 
     # ------------------------------------------------------------------ the link
+
+    def __thread_lock(self) -> threading.RLock:
+        """Return the lock to hold during an exchange, as an instrument has one output buffer."""
+        # Each process has its own, because another thread may hold the parent's during a fork.
+        return self.__thread_locks.setdefault(os.getpid(), threading.RLock())
 
     def __has_link(self) -> bool:
         if self.__channel is not None and self.__channel.pid != os.getpid():

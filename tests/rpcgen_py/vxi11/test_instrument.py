@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import gc
+import os
 import pickle
 import socket
 import subprocess
@@ -11,6 +12,7 @@ import sys
 import threading
 import time
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
@@ -23,9 +25,15 @@ from rpcgen_py.runtime.errors import ConnectError
 from rpcgen_py.runtime.generated import NO_REPLY
 from rpcgen_py.vxi11 import Instrument, Vxi11Exception
 from rpcgen_py.vxi11._generated import vxi11 as protocol
+from rpcgen_py.vxi11.rpc import CoreChannel
 from tests.kvstore.cluster import within
 from tests.ports import free_ports
-from tests.rpcgen_py.runtime.transport.harness import fake_server, raw_socket, receive_call
+from tests.rpcgen_py.runtime.transport.harness import (
+    fake_server,
+    in_thread,
+    raw_socket,
+    receive_call,
+)
 from tests.rpcgen_py.runtime.wire.messages import fragment, record
 
 if TYPE_CHECKING:
@@ -45,6 +53,8 @@ class Gateway(protocol.DEVICE_CORE_1Server):
     max_read = 1 << 32
     max_in_time = 1 << 32
     is_locked = False
+    srq_port = 0
+    srq_handle = b""
 
     def __init__(self) -> None:
         self.links: dict[int, str] = {}
@@ -76,6 +86,17 @@ class Gateway(protocol.DEVICE_CORE_1Server):
         return self.DEVICE_TRIGGER(arg, context)
 
     def DEVICE_UNLOCK(self, _arg: int, _context: object) -> int:
+        return 0
+
+    def CREATE_INTR_CHAN(self, arg: Any, _context: object) -> int:
+        self.srq_port = arg.port
+        return 0
+
+    def DESTROY_INTR_CHAN(self, _context: object) -> int:
+        return 0
+
+    def DEVICE_ENABLE_SRQ(self, arg: Any, _context: object) -> int:
+        self.srq_handle = arg.handle
         return 0
 
     def DEVICE_READSTB(self, arg: Any, context: object) -> Any:
@@ -250,6 +271,55 @@ def test_close_does_not_wait_for_other_thread(gateway: Gateway, instrument: Inst
     assert gateway.is_silent.wait(60)
     instrument.close()
     assert within(60, lambda: not gateway.links)
+
+
+def test_close_frees_instrument_for_other_threads(gateway: Gateway, instrument: Instrument) -> None:
+    instrument.timeout = 1e6
+    waiting = in_thread(lambda: instrument.ask("SILENT?"))
+    assert gateway.is_silent.wait(60)
+    with mock.patch.object(CoreChannel, "send"):  # a hung instrument ignores DESTROY_LINK
+        instrument.close()
+    assert in_thread(lambda: instrument.ask("A")).result(30) == "A"
+    with pytest.raises(ConnectionError):
+        waiting.result(30)
+
+
+@pytest.mark.parametrize("ask", [Instrument.ask, Instrument.ask_raw])
+def test_threads_get_their_own_replies(
+    gateway: Gateway, instrument: Instrument, ask: Callable[[Instrument, bytes], str | bytes]
+) -> None:
+    start = threading.Barrier(4)
+
+    def poll(question: bytes) -> set[bytes]:
+        start.wait(60)
+        return {os.fsencode(ask(instrument, question)) for _ in range(30)}
+
+    instrument.timeout = 5
+    questions = [b"VOLT?", b"CURR?", b"POW?", b"RES?"]
+    polls = [in_thread(partial(poll, question)) for question in questions]
+    assert [future.result(60) for future in polls] == [{question} for question in questions]
+    assert gateway.link_count == 1
+
+
+def test_service_request_may_count_its_record_mark(
+    gateway: Gateway, instrument: Instrument
+) -> None:
+    """Send a request as a Keithley DMM6500 does."""
+    is_requested = threading.Event()
+    instrument.enable_srq(is_requested.set)
+    procedure = protocol.DEVICE_INTR_1.DEVICE_INTR_SRQ
+    request = procedure.pack_args(protocol.service_request(gateway.srq_handle))
+    _, message = ClientCore().encode(procedure, request)
+    with raw_socket(f"tcp://127.0.0.1:{gateway.srq_port}") as sock:
+        sock.sendall((int.from_bytes(message[:4]) + 4).to_bytes(4) + message[4:])
+        assert is_requested.wait(30)
+
+
+def test_disable_srq_sends_handle(gateway: Gateway, instrument: Instrument) -> None:
+    """An empty one is reported to crash a Keysight 34465A."""
+    instrument.enable_srq(print)
+    instrument.disable_srq()
+    assert gateway.srq_handle
 
 
 def test_collected_instrument_leaves_no_link(gateway: Gateway) -> None:
