@@ -377,7 +377,7 @@ class LocalNode(NamedTuple):
                 start_new_session=True,
                 pass_fds=[pid_file.fileno(), *(listener.fileno() for listener in sockets)],
             )
-            pid_file.write(str(child.pid))
+            pid_file.write(f"{child.pid}\n")
         for listener in sockets:
             listener.close()
         child.returncode = 0  # keeps Popen from waiting for the process, which outlives this one

@@ -1,6 +1,6 @@
-"""The rpcbind entries that killed nodes leave behind.
+"""The rpcbind entries and the shared memory that killed nodes leave behind.
 
-Once the cluster has moved to other ports, its nodes would take these for another cluster's.
+Once the cluster has moved to other ports, its nodes would take the entries for another cluster's.
 """
 
 from __future__ import annotations
@@ -9,8 +9,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from kvstore._generated import kv
+from kvstore.hotcache.node_segment import sweep
 from kvstore.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.local_cluster.processes import is_kvd_running
+from kvstore.storage.directory import read_expected_log
+from kvstore.storage.errors import CorruptionError
+from kvstore.storage.vfs import OsVfs
 from rpcgen_py.errors import RpcError
 from rpcgen_py.lowlevel import format_universal_address, local_rpcbind, probe, remove_stale_entry
 
@@ -21,12 +25,14 @@ if TYPE_CHECKING:
 
 
 def clean_up_after(nodes: Iterable[LocalNode]) -> None:
-    """Remove the pid files of nodes that have ended, and the entries that these nodes have left."""
+    """Remove the pid files of nodes that have ended, and whatever else these nodes have left."""
     ended = [node for node in nodes if node.pid_file.exists() and node.pid() is None]
     # Once the cluster has given way to another one, an entry with its port may be the other's.
     if ended and not ended[0].directory.with_name(NO_RPCBIND_MARKER).exists():
         _remove_entries(ended)
     for node in ended:
+        with suppress(OSError, CorruptionError):  # its data is gone or damaged
+            sweep(read_expected_log(OsVfs(), node.data).cluster_id)
         node.pid_file.unlink(missing_ok=True)
 
 
