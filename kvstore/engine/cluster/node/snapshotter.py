@@ -110,7 +110,8 @@ class Snapshotter(Generic[StateMachineType]):
         self._replica = replica
         self._policy = policy
         self._state_machine = state_machine
-        self._state_size_at_snapshot = state_machine.snapshot_bytes
+        self._peak_size = log_size + (0 if newest is None else newest.size)
+        """The state's largest size since the newest snapshot. At first, only the files tell."""
         self._log_size_at_snapshot = raft_log.size() - log_size
         """The size of the log at the newest snapshot, including entries that were dropped."""
         self._pinned_index = 0
@@ -141,7 +142,7 @@ class Snapshotter(Generic[StateMachineType]):
     # ------------------------------------------------------------------ new snapshots
 
     def on_applied(self, state_machine: StateMachineType) -> None:
-        """Record the progress of the state machine, and start a snapshot if one is due."""
+        """Start a snapshot if one is due. Called at each tick, as an idle state may shrink, too."""
         self._state_machine = state_machine
         self._compact_memory()
         newest = self.newest
@@ -149,14 +150,15 @@ class Snapshotter(Generic[StateMachineType]):
         # Replace a damaged snapshot at once. A follower may also need a newer one.
         is_needed = self._raft_log.wants_snapshot or (newest is None and self.is_damaged)
         log_size = self._raft_log.size() - self._log_size_at_snapshot
+        state_size = state_machine.snapshot_bytes
+        # The estimate may include compacted versions, which the newest snapshot has left out.
+        self._peak_size = min(max(self._peak_size, state_size), size + log_size)
+        is_needed = is_needed or self._policy.has_shrunk(self._peak_size, state_size)
         if is_needed or self._policy.is_due(
             state_machine.applied_index - index,
             log_size,
             size,
-            # Compare two estimates, because the file's exact size may differ from both.
-            max(self._state_size_at_snapshot - state_machine.snapshot_bytes, 0)
-            if newest is not None
-            else 0,
+            max(self._peak_size - state_size, 0),
             # On a small disk, drop the log before changes have to wait for that.
             is_space_short=self._space.is_short or log_size > self._space.spare_disk,
         ):
@@ -197,9 +199,10 @@ class Snapshotter(Generic[StateMachineType]):
         newest = self.newest
         if newest is None or newest.point.index < file.point.index:
             newest = self.newest = file
-            self._state_size_at_snapshot, self._log_size_at_snapshot = state_size, log_size
+            has_shrunk = self._policy.has_shrunk(self._peak_size, state_size)
+            self._peak_size, self._log_size_at_snapshot = state_size, log_size
             self._raft_log.snapshot_made(file.point)
-            self._compact_disk(file.point)
+            self._compact_disk(file.point, drop_all=has_shrunk or self._space.is_short)
         pending = self._received.pending
         kept_points = (newest.point,) if pending is None else (newest.point, pending)
 
@@ -245,14 +248,14 @@ class Snapshotter(Generic[StateMachineType]):
         """
         return max(self._policy.waiting_size, 0 if self.newest is None else self.newest.size)
 
-    def _compact_disk(self, newest: raft.snapshot_metadata) -> None:
+    def _compact_disk(self, newest: raft.snapshot_metadata, *, drop_all: bool) -> None:
         """Remove from disk the entries that the newest snapshot covers.
 
-        Entries that are in memory also stay on disk, unless space is short. So a restarted node has
+        Entries that are in memory also stay on disk, unless `drop_all`. So a restarted node has
         them for followers that are a little behind.
         """
         raft_log, point = self._raft_log, SnapshotPoint(newest.index, newest.term)
-        if raft_log.first <= newest.index and not self._space.is_short:
+        if raft_log.first <= newest.index and not drop_all:
             point = SnapshotPoint(raft_log.first - 1, raft_log.known_term(raft_log.first - 1))
         self._log_queue.compact(point, self._on_removed)
 
@@ -348,11 +351,7 @@ class Snapshotter(Generic[StateMachineType]):
         is_short = self._space.is_short
         if is_short and not self._was_space_short and self.newest is not None:
             # First drop the entries that are kept for followers, since this needs no new snapshot.
-            self._compact_disk(self.newest.point)
-        if is_short:
-            # A snapshot may be due even without new entries, because a compaction continues to
-            # reduce the state after its entry was applied.
-            self.on_applied(self._state_machine)
+            self._compact_disk(self.newest.point, drop_all=True)
         self._was_space_short = is_short
 
     def stop(self) -> None:
@@ -372,13 +371,14 @@ class SnapshotPolicy:
 
     A snapshot is due when the log after the last snapshot has become as large as that snapshot.
     More snapshots would slow down changes while they are written. Fewer would make a restart take
-    longer, because it loads the newest snapshot, and then applies the log after it.
+    longer, because it loads the newest snapshot, and then applies the log after it. A snapshot is
+    also due when the state has shrunk, because the files still hold what was removed.
     """
 
     min_log_size: int
     """Smallest size of the log at which a snapshot may be due."""
     short_log_size: int = 16 << 20
-    """The minimum while disk space is low. Dropping a smaller log would not free a segment."""
+    """The least that an early snapshot must free. Dropping less would not free a segment."""
     max_log_entries: int = 1_000_000
     """Number of entries at which a snapshot is due, whatever their size."""
     kept_size: int = KEPT_SIZE
@@ -397,14 +397,18 @@ class SnapshotPolicy:
     ) -> bool:
         """Return True if a snapshot is due.
 
-        `entries` is the number of log entries since the last snapshot, and `log_size` their size. A
-        new snapshot would be smaller than the last one by `saved_bytes`. If `is_space_short`, a
+        `entries` is the number of log entries since the last snapshot, and `log_size` their size.
+        The state is `saved_bytes` below its peak since that snapshot. If `is_space_short`, a
         snapshot is already due if it frees more than `short_log_size`, and more than an eighth of
         the last one's size.
         """
         if is_space_short and log_size + saved_bytes > max(snapshot_size // 8, self.short_log_size):
             return True
         return entries >= self.max_log_entries or log_size >= max(self.min_log_size, snapshot_size)
+
+    def has_shrunk(self, peak_size: int, state_size: int) -> bool:
+        """Return True if the state has lost more than half of its size, and enough to matter."""
+        return peak_size - state_size > max(state_size, self.short_log_size)
 
     @property
     def waiting_size(self) -> int:
