@@ -43,11 +43,12 @@ _NO_LIMITS: Final = Retention(revisions=None, written_bytes=None, seconds=None)
 
 
 class _RevisionSample(NamedTuple):
-    """A sample of the newest revision, and of the bytes written until then."""
+    """A sample of the newest revision, and of the state machine's counters at that time."""
 
     time: int
     revision: int
     written_bytes: int
+    history_bytes: int = 0
 
 
 _NO_SAMPLE: Final = _RevisionSample(0, 0, 0)
@@ -95,7 +96,7 @@ class Compactor:
     def observe(self, now: int, state_machine: StateMachine) -> None:
         """Record the age and the size of the newest revisions."""
         self._add_sample(now, state_machine)
-        self._drop_old_samples(now, state_machine.written_bytes)
+        self._drop_old_samples(now, state_machine.written_bytes, state_machine.store.history_bytes)
 
     def next_revision(
         self, now: int, state_machine: StateMachine, *, is_space_short: bool = False
@@ -179,7 +180,7 @@ class Compactor:
 
     def _add_sample(self, now: int, state_machine: StateMachine) -> None:
         max_bytes, samples = self._max_bytes, self._samples
-        written_bytes = state_machine.written_bytes
+        written_bytes, old_bytes = state_machine.written_bytes, state_machine.store.history_bytes
         if samples and (
             written_bytes < samples[-1].written_bytes
             or state_machine.revision < samples[-1].revision
@@ -200,13 +201,21 @@ class Compactor:
             )
             is_due = (is_old or is_large) and state_machine.revision > newest.revision
         if is_due:
-            samples.append(_RevisionSample(now, state_machine.revision, written_bytes))
+            samples.append(_RevisionSample(now, state_machine.revision, written_bytes, old_bytes))
 
-    def _drop_old_samples(self, now: int, written_bytes: int) -> None:
-        """Drop the samples beyond a limit, and remember the newest of them."""
+    def _drop_old_samples(self, now: int, written_bytes: int, history_bytes: int) -> None:
+        """Drop the samples beyond a limit, and remember the newest of them.
+
+        The size limit applies to both counters. New keys leave nothing to remove, and a large
+        delete takes no additional memory, so neither alone is a reason to end lists and watches.
+        """
         max_bytes, samples = self._max_bytes, self._samples
         while samples and (
             (self._age_ns is not None and now - samples[0].time >= self._age_ns)
-            or (max_bytes is not None and written_bytes - samples[0].written_bytes >= max_bytes)
+            or (
+                max_bytes is not None
+                and written_bytes - samples[0].written_bytes >= max_bytes
+                and history_bytes - self._last_expired.history_bytes >= max_bytes
+            )
         ):
             self._last_expired = samples.popleft()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -9,7 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.engine.cluster.replica.compaction import Compactor, Retention
+from kvstore.mvcc.state_machine import StateMachine
+from tests.kvstore import changes
 from tests.kvstore.engine.cluster.replica.group import SECOND
+from tests.kvstore.mvcc.state_machines import apply
 
 pytestmark = pytest.mark.core
 
@@ -18,10 +22,15 @@ class FakeStateMachine:
     """A fake state machine with only the fields that the compactor reads."""
 
     def __init__(self) -> None:
+        self.store = self
         self.revision = 0
         self.compacted_revision = 0
         self.written_bytes = 0
         self.changes: list[tuple[int, int]] = []
+
+    @property
+    def history_bytes(self) -> int:
+        return self.written_bytes  # as if each put replaced a value of the same size
 
     def put(self, now: int, size: int) -> None:
         self.revision += 1
@@ -169,3 +178,75 @@ def test_restored_state_machine_resets_samples() -> None:
         assert next_revision(compactor, number * SECOND, state_machine) is None
     state_machine.put(20 * SECOND, 100)
     assert next_revision(compactor, 20 * SECOND, state_machine) is not None
+
+
+MAX_HISTORY = 20_000
+
+
+class CompactedStore:
+    """A real state machine that is compacted to `MAX_HISTORY`, with a change every second."""
+
+    def __init__(self) -> None:
+        self.state_machine = StateMachine()
+        self._compactor = Compactor(Retention(revisions=None, written_bytes=MAX_HISTORY))
+
+    def write(self, *writes: changes.Change) -> None:
+        state_machine = self.state_machine
+        for change in writes:
+            apply(state_machine, change)
+            now = state_machine.applied_index * SECOND
+            if revision := self._compactor.next_revision(now, state_machine):
+                apply(state_machine, changes.compact(revision))
+                state_machine.collect(100_000)
+
+    def load(self, prefix: bytes, count: int, size: int = 1000) -> None:
+        self.write(*(changes.put(b"%s%d" % (prefix, n), bytes(size)) for n in range(count)))
+
+
+@pytest.mark.parametrize("size", [0, 1000])
+def test_new_keys_are_not_history(size: int) -> None:
+    """Otherwise, loading them would end the lists and watches of other clients."""
+    store = CompactedStore()
+    store.load(b"old", 1)
+    for _ in range(50):
+        store.load(b"old", 1)
+    revision = store.state_machine.revision
+    store.load(b"new", 200, size)
+    assert 0 < store.state_machine.compacted_revision < revision
+
+
+def test_large_delete_is_compacted_when_its_memory_is_needed() -> None:
+    store = CompactedStore()
+    store.load(b"old", 20, 5000)
+    revision = store.state_machine.revision
+    store.write(changes.delete())
+    store.load(b"new", 5)
+    assert store.state_machine.compacted_revision <= revision
+    store.load(b"newer", 20)
+    assert store.state_machine.data_bytes < 26_000
+
+
+VALUE = bytes(1000)
+CHURN: dict[str, Callable[[bytes], list[changes.Change]]] = {
+    "overwrite": lambda _: [changes.put(b"k", VALUE)],
+    "transaction": lambda _: [changes.put_all([b"k"], VALUE)],
+    "emptied": lambda key: [changes.put(key, VALUE), changes.put(key)],
+    "delete": lambda key: [changes.put(key, VALUE), changes.delete()],
+    "long key": lambda key: [changes.put(key + VALUE), changes.delete()],
+    "revoke": lambda key: [changes.grant(1), changes.put(key, VALUE, lease=1), changes.revoke(1)],
+    "expiry": lambda key: [
+        changes.grant(1),
+        changes.put(key, VALUE, lease=1),
+        changes.advance_lease_clock(6000),
+        changes.expire(1),
+    ],
+}
+
+
+@pytest.mark.parametrize("kind", CHURN)
+def test_every_kind_of_history_is_limited(kind: str) -> None:
+    store = CompactedStore()
+    for number in range(100):
+        store.write(*CHURN[kind](b"%d" % number))
+        assert store.state_machine.data_bytes < MAX_HISTORY * 1.25
+    assert store.state_machine.data_bytes > MAX_HISTORY / 2
