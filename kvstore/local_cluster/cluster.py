@@ -310,9 +310,8 @@ def _await_leader(
         if leader is not None and all(urls):  # a starting node reports its status page last
             duration = time.monotonic() - start_time
             ready = f"{len(nodes)} nodes are" if len(nodes) > 1 else "1 node is"
-            report(
-                f"{ready} ready after {duration:.1f} s; node {leader.header.node_id} is the leader"
-            )
+            leader_id = leader.status.leader.id
+            report(f"{ready} ready after {duration:.1f} s; node {leader_id} is the leader")
             report(f"status page: {_status_page_url(leader)}")
             endpoints = ",".join(url.removeprefix("http://").rstrip("/") for url in urls)
             tls = nodes[0].tls("client")
@@ -403,13 +402,12 @@ def _status_page_url(reply: StatusReply) -> str:
 
 
 def _agreed_leader(states: Sequence[NodeState]) -> StatusReply | None:
-    """Return the leader's reply if all nodes reply and agree on the leader."""
+    """Return a reply if all nodes agree on the leader: its own, unless it was added by hand."""
     replies = [state.reply for state in states if state.reply is not None]
-    leaders = [reply for reply in replies if reply.status.role == kv.KV_LEADER]
-    leader_ids = [reply.status.leader.id for reply in replies]
-    if len(leaders) != 1 or leader_ids != [leaders[0].header.node_id] * len(states):
+    leader_ids = {reply.status.leader.id for reply in replies}
+    if len(replies) < len(states) or len(leader_ids) != 1 or 0 in leader_ids:
         return None
-    return leaders[0]
+    return max(replies, key=lambda reply: reply.status.role == kv.KV_LEADER)
 
 
 def _last_log_line(node: LocalNode) -> str:
