@@ -499,9 +499,10 @@ def _check_format(path: Path, descriptor: int) -> None:
 
 def _check_size(path: Path, descriptor: int, size: int) -> None:
     if os.fstat(descriptor).st_size != HEADER_SIZE + size:
-        problem = "in use with another size; use the same settings in all programs"
+        problem = "exists with another size; use the same settings in all programs"
         if _is_persistent(descriptor):
-            problem += ", or remove it with `ipc_suite clean --persistent NAME`"
+            name = kind_and_name(path)[1]
+            problem += f", or stop them and run `ipc_suite clean --persistent {name}`"
         raise ObjectExistsError(f"{display_name(path)}: {problem}")
 
 
