@@ -7,7 +7,7 @@ import os
 import re
 import threading
 import weakref
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Self, cast
@@ -21,7 +21,7 @@ from rpcgen_py.vxi11._generated import vxi11
 from rpcgen_py.vxi11.rpc import MAX_READ_SIZE, CoreChannel
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
     from rpcgen_py.runtime.program import Procedure
     from rpcgen_py.runtime.transport.blocking.server import Server
@@ -157,7 +157,7 @@ class Instrument:
     def open(self) -> None:
         """Connect and create a link, unless that is done."""
         request = vxi11.link_request(self.client_id, lock=False, lock_timeout=0, device=self.name)
-        with self.__thread_lock():
+        with self.__exchange():
             if self.__has_link():
                 return
             if (channel := self.__channel) is None:
@@ -201,7 +201,7 @@ class Instrument:
     def write_raw(self, data: bytes | bytearray | memoryview) -> None:
         """Send bytes."""
         message = bytes(memoryview(data)) + self.__terminator()
-        with self.__thread_lock():
+        with self.__exchange():
             channel, link = self.__open_link()
             timeout = _milliseconds(self.timeout)
             for start in range(0, len(message), self.max_recv_size):
@@ -214,7 +214,7 @@ class Instrument:
 
     def read_raw(self, num: int = -1) -> bytes:
         """Return one message, or at most `num` bytes of it."""
-        with self.__thread_lock():
+        with self.__exchange():
             channel, link = self.__open_link()
             timeout = _milliseconds(self.timeout)
             terminator = self.__terminator()[-1:]
@@ -242,7 +242,7 @@ class Instrument:
 
     def ask_raw(self, data: bytes | bytearray | memoryview, num: int = -1) -> bytes:
         """Send bytes, and return the reply."""
-        with self.__thread_lock():
+        with self.__exchange():
             self.write_raw(data)
             return self.read_raw(num)
 
@@ -264,7 +264,7 @@ class Instrument:
         """Send a command, and return the reply. For a list of commands, return a list."""
         if isinstance(message, list | tuple):
             return [self.ask(command, num, encoding) for command in message]
-        with self.__thread_lock():
+        with self.__exchange():
             self.write(message, encoding)
             return self.read(num, encoding)
 
@@ -375,10 +375,15 @@ class Instrument:
 
     # ------------------------------------------------------------------ the link
 
-    def __thread_lock(self) -> threading.RLock:
-        """Return the lock to hold during an exchange, as an instrument has one output buffer."""
-        # Each process has its own, because another thread may hold the parent's during a fork.
-        return self.__thread_locks.setdefault(os.getpid(), threading.RLock())
+    @contextmanager
+    def __exchange(self) -> Iterator[None]:
+        """Keep other threads out, as an instrument has one output buffer."""
+        channel = self.__channel if self.__has_link() else None
+        # Each process has its own lock, because another thread may hold the parent's during a fork.
+        with self.__thread_locks.setdefault(os.getpid(), threading.RLock()):
+            if channel not in {None, self.__channel}:  # a new link would lack the device's lock
+                raise ConnectionError(f"{self.host}: the link was closed while this call waited")
+            yield
 
     def __has_link(self) -> bool:
         if self.__channel is not None and self.__channel.pid != os.getpid():

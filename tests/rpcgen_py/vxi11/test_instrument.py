@@ -284,6 +284,24 @@ def test_close_frees_instrument_for_other_threads(gateway: Gateway, instrument: 
         waiting.result(30)
 
 
+@pytest.mark.timed
+def test_close_ends_calls_that_wait_for_their_turn(
+    gateway: Gateway, instrument: Instrument
+) -> None:
+    """On a new link, the command would run without the device's lock."""
+    instrument.timeout = 1e6
+    calls = [in_thread(lambda: instrument.ask("SILENT?"))]
+    assert gateway.is_silent.wait(60)
+    calls.append(in_thread(lambda: instrument.ask("OUTP ON")))
+    time.sleep(0.3)  # until it waits
+    with mock.patch.object(CoreChannel, "send"):
+        instrument.close()
+    for call in calls:
+        with pytest.raises(ConnectionError):
+            call.result(30)
+    assert gateway.link_count == 1
+
+
 @pytest.mark.parametrize("ask", [Instrument.ask, Instrument.ask_raw])
 def test_threads_get_their_own_replies(
     gateway: Gateway, instrument: Instrument, ask: Callable[[Instrument, bytes], str | bytes]
