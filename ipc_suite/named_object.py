@@ -162,7 +162,7 @@ class NamedObject(DescriptorOwner):
                 else:
                     _check_format(path, descriptor)
                     if size is not None:
-                        _check_size(path, descriptor, size)
+                        _check_settings(path, descriptor, size, mode)
                 shared.map = map_file(descriptor)
                 shared.memory = memoryview(shared.map)[HEADER_SIZE:]
                 yield shared
@@ -226,9 +226,9 @@ class NamedObject(DescriptorOwner):
             _kept_open.pop(shared, None)
         _kept_open[self] = ref(user)
 
-    def persist(self) -> None:
+    def persist(self, *, is_persistent: bool = True) -> None:
         """Keep the initialised object even without users, until `clean` is told to remove it."""
-        self.map[_PERSISTENT_FLAG] = 1
+        self.map[_PERSISTENT_FLAG] = is_persistent
 
     def close(self) -> None:
         """Close the object, and remove it if nobody else uses it. Safe to call more than once."""
@@ -497,10 +497,13 @@ def _check_format(path: Path, descriptor: int) -> None:
         )
 
 
-def _check_size(path: Path, descriptor: int, size: int) -> None:
-    if os.fstat(descriptor).st_size != HEADER_SIZE + size:
-        problem = "exists with another size; use the same settings in all programs"
-        if _is_persistent(descriptor):
+def _check_settings(path: Path, descriptor: int, size: int, mode: int) -> None:
+    status, is_persistent = os.fstat(descriptor), _is_persistent(descriptor)
+    is_too_open = is_persistent and status.st_mode & 0o777 & ~mode  # it is never created again
+    if is_too_open or status.st_size != HEADER_SIZE + size:
+        setting = "a wider mode" if is_too_open else "another size"
+        problem = f"exists with {setting}; use the same settings in all programs"
+        if is_persistent:
             name = kind_and_name(path)[1]
             problem += f", or stop them and run `ipc_suite clean --persistent {name}`"
         raise ObjectExistsError(f"{display_name(path)}: {problem}")

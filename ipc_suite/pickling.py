@@ -51,6 +51,7 @@ class PickledWithData(PickledByName):
 
     def _check_unpickled(self) -> None:
         if self._shared.is_new:
+            self._shared.persist(is_persistent=False)  # or the next attempt would find it empty
             self.close()
             raise ObjectNotFoundError(
                 f"{self!r}: all its users have closed it, so its data is gone; keep it open until "
