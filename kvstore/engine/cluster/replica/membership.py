@@ -241,7 +241,7 @@ class LocalMembership:
     """This node's own membership. If the node is removed, it stops permanently.
 
     It does not stop as soon as it applies its removal, because the others may need its vote after a
-    restart. It waits until a leader has confirmed the change (see `proposals`), and says so.
+    restart. It waits until a leader reports that the change is confirmed (see `proposals`).
 
     A node with the same id but another data directory is another member.
     """
