@@ -71,6 +71,13 @@ def run(*words: str | Path, **options: Any) -> subprocess.CompletedProcess[str]:
     return subprocess.run(words, check=False, **(defaults | options))
 
 
+def make_on_macos(tools: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
+    """Run make with a `uname` that names macOS, which is created in the directory `tools`."""
+    (tools / "uname").write_text("#!/bin/sh\necho Darwin\n")
+    (tools / "uname").chmod(0o755)
+    return run("make", "--no-print-directory", *words, env={"PATH": f"{tools}:{PATH}"})
+
+
 def python(directory: Path, *words: str | Path) -> str:
     """Run Python, which must succeed. Return all its output."""
     result = run(sys.executable, *words, cwd=directory, stderr=subprocess.STDOUT, timeout=None)

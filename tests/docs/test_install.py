@@ -1,14 +1,26 @@
-"""The installation page's commands for shipping your own program."""
+"""The installation page's commands for macOS, and for shipping your own program."""
 
 from __future__ import annotations
 
 import os
+import shlex
+import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.docs.operator_hosts import build_wheel
-from tests.docs.pages import PATH, PROJECT, blocks, page, python, run, section, typed_commands
+from tests.docs.pages import (
+    PATH,
+    PROJECT,
+    blocks,
+    make_on_macos,
+    page,
+    python,
+    run,
+    section,
+    typed_commands,
+)
 
 MAIN = """
 import rpcgen_py
@@ -21,6 +33,28 @@ SCP_AND_SSH = """
 scp() { cp -r "${@:1:$#-1}" host1; }
 ssh() { cd host1 && "${@:2}"; }
 """
+
+
+@pytest.mark.parametrize("words", [["demo"], ["test"], ["test", "PYTEST_ARGS=-k 'a or b'"]])
+def test_make_on_macos_prints_docker_command(tmp_path: Path, words: list[str]) -> None:
+    clone = tmp_path / "Ann's projects"
+    shutil.copytree(PROJECT / ".ci", clone / ".ci")
+    for name in ("Makefile", "pyproject.toml"):
+        shutil.copy(PROJECT / name, clone)
+    result = make_on_macos(tmp_path, "-j", "-C", clone, *words)
+    assert result.returncode
+    assert "kvd needs Linux" in result.stderr
+    assert not (clone / ".venv").exists()
+    (documented,) = blocks(section(page("install"), "## On Windows and macOS"), "sh")
+    *docker_run, _target = shlex.split(documented.replace("$PWD", str(clone)))
+    assert shlex.split(result.stdout) == [*docker_run, *words]
+
+
+def test_make_on_macos_allows_other_targets(tmp_path: Path) -> None:
+    result = make_on_macos(
+        tmp_path, "--dry-run", "-C", PROJECT, "help", "develop", "check", "clean"
+    )
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.slow
