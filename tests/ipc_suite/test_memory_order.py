@@ -1,0 +1,52 @@
+"""Which barrier a process uses, and whether it may trust it."""
+
+from __future__ import annotations
+
+import runpy
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from ipc_suite import memory_order
+
+
+@pytest.mark.parametrize(
+    ("build", "lock", "is_confirmed"),
+    [
+        ("cpython-311-aarch64-linux-gnu", "semaphore", True),
+        ("cpython-314t-aarch64-linux-musl", "semaphore", True),
+        ("cpython-315-aarch64-linux-gnu", "pymutex", True),
+        ("cpython-312-aarch64-linux-gnu", "mutex+cond", False),
+        ("cpython-313-aarch64-linux-android", "semaphore", False),
+        ("cpython-316-aarch64-linux-gnu", "pymutex", False),
+        ("pypy311-pp73-aarch64-linux-gnu", "semaphore", False),
+    ],
+)
+def test_lock_is_trusted_only_in_checked_builds(
+    monkeypatch: pytest.MonkeyPatch, build: str, lock: str, *, is_confirmed: bool
+) -> None:
+    monkeypatch.setattr("importlib.machinery.EXTENSION_SUFFIXES", [f".{build}.so"])
+    monkeypatch.setattr(sys, "thread_info", SimpleNamespace(lock=lock))
+    monkeypatch.setitem(sys.modules, "atomicshm", None)
+    assert runpy.run_path(memory_order.__file__)["is_barrier_confirmed"]() is is_confirmed
+
+
+def test_atomicshm_is_used_if_installed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("importlib.machinery.EXTENSION_SUFFIXES", [".unknown.so"])
+    monkeypatch.setitem(sys.modules, "atomicshm", SimpleNamespace(fence=print))
+    module = runpy.run_path(memory_order.__file__)
+    assert module["memory_barrier"] is print
+    assert module["is_barrier_confirmed"]()
+
+
+@pytest.mark.parametrize("patch", ["gevent.monkey.patch_all", "eventlet.monkey_patch"])
+def test_green_threads_keep_the_real_lock(patch: str) -> None:
+    module = patch.rpartition(".")[0]
+    program = (
+        f"import {module}; {patch}()\n"
+        "from ipc_suite.memory_order import RLock\n"
+        "assert type(RLock()).__module__ == '_thread'"
+    )
+    subprocess.run([sys.executable, "-W", "ignore", "-c", program], check=True, timeout=60)
