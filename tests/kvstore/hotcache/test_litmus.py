@@ -1,9 +1,7 @@
-"""A check of the barriers of hot keys in ARM's memory model. An emulator cannot show what they do.
+"""Litmus tests of the barriers in ARM's memory model. An emulator cannot show what they do.
 
-    python -m tests.kvstore.hotcache.litmus [HERD7]       herd7 is in Debian's herdtools7
-
-Each scenario has the accesses of a few processes, and a wrong result. It must be impossible with
-the barriers of `OrderedWords`, and possible without either kind. The scenarios do without
+Each scenario lists the accesses of a few processes, and a wrong result. The model must forbid that
+result with the barriers of `OrderedWords`, and allow it without either kind. The scenarios ignore
 checksums, and assume that sending and receiving a message orders nothing.
 
     version=7   writes a word          version?7   reads a word, and the wrong result needs a 7
@@ -13,18 +11,27 @@ checksums, and assume that sending and receiving a message orders nothing.
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
-import sys
-import tempfile
-from itertools import product, zip_longest
+from itertools import zip_longest
+from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
+HERD = shutil.which(Path(__file__).parents[3] / "build/herd/herd7") or shutil.which("herd7")
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(HERD is None, reason="needs herd7: run `.ci/install_herd build/herd`"),
+]
+
 START = {"version": 6, "lease": 1, "gate": 1}
-"""The first values. All else is 0."""
+"""The initial values. All others are 0."""
 
 PUT = "version=1 ~record=1 check=1 version=8"
 SCENARIOS = {
-    "change is acknowledged": ["version=7 ~reply=1", "~reply?1 lease?1 version?6"],
+    "write is acknowledged": ["version=7 ~reply=1", "~reply?1 lease?1 version?6"],
     "lease begins again": ["version=7 lease=2", "lease?2 version?6"],
     "gate opens, same lease": [
         "lease=0 gate=0 ~reply=1 version=7 gate=1 lease=1",
@@ -40,15 +47,16 @@ SCENARIOS = {
 
 BARRIER = "DMB ISH"
 
-# What `memory_barrier` executes in its place: the release of a lock, and its next acquisition. The
-# register {0} holds the address of a new lock, and {1} the number 1.
+# What a lock executes in its place, according to tests/ipc_suite/trace_barrier.py. The register {0}
+# holds the address of a new lock, and {1} the number 1.
 LOCKS = {
     "ARMv8.0": "STLR WZR,[{0}]; LDAXR W28,[{0}]",
-    "ARMv8.1": "MOV W28,#0; CASL W28,{1},[{0}]; MOV W28,#1; CASA W28,WZR,[{0}]",
+    "ARMv8.1, semaphore": "MOV W28,#0; CASL W28,{1},[{0}]; MOV W28,#1; CASA W28,WZR,[{0}]",
+    "ARMv8.1, PyMutex": "MOV W28,#0; CASAL W28,{1},[{0}]; MOV W28,#1; CASAL W28,WZR,[{0}]",
     "wrong order": "LDAXR W28,[{0}]; STLR WZR,[{0}]",
 }
 SHORTEST = ["version=7 ~reply=1", "~reply?1 version?6"]
-"""The scenario for these. With more of them in a test, herd7 needs minutes."""
+"""The scenario for the locks. With more of them in one test, herd7 needs minutes."""
 
 
 class Variant(NamedTuple):
@@ -73,7 +81,7 @@ LOCK_VARIANTS = {
 }
 
 
-def litmus_test(processes: list[str], variant: Variant) -> str:
+def litmus_source(processes: list[str], variant: Variant) -> str:
     """Return a scenario in the language of herd7."""
     start = [f"{name}={value}" for name, value in START.items()]
     programs, wrong_result = [], []
@@ -99,32 +107,23 @@ def litmus_test(processes: list[str], variant: Variant) -> str:
     return f"AArch64 test\n{{ {'; '.join(start)}; }}\n{rows}exists ({condition})\n"
 
 
-def is_possible(herd: str, test: str) -> bool:
-    """Return whether ARM's model allows the result that a test asks for."""
-    with tempfile.NamedTemporaryFile("w", suffix=".litmus") as file:
-        file.write(test)
-        file.flush()
-        command = [herd, "-speedcheck", "true", file.name]
-        output = subprocess.check_output(command, text=True, timeout=120)
+def is_allowed(processes: list[str], variant: Variant, directory: Path) -> bool:
+    """Return True if ARM's model allows the wrong result of a scenario."""
+    path = directory / "scenario.litmus"
+    path.write_text(litmus_source(processes, variant))
+    command = [str(HERD), "-speedcheck", "true", str(path)]
+    output = subprocess.check_output(command, text=True, timeout=120)
     (verdict,) = re.findall(r"^Observation test (\w+)", output, re.MULTILINE)
     return bool(verdict != "Never")
 
 
-def main(herd: str = "herd7") -> int:
-    """Print a line for each scenario and variant. Return 1 if one is not as expected."""
-    surprises = 0
-    cases = [
-        *product(SCENARIOS.items(), VARIANTS.items()),
-        *product([("a lock as the barrier", SHORTEST)], LOCK_VARIANTS.items()),
-    ]
-    for (scenario, processes), (name, variant) in cases:
-        is_wrong = is_possible(herd, litmus_test(processes, variant))
-        surprises += is_wrong != variant.is_wrong
-        verdict = "possible" if is_wrong else "impossible"
-        note = "" if is_wrong == variant.is_wrong else "  NOT AS EXPECTED"
-        print(f"{scenario:26}{name:22}{verdict}{note}", flush=True)
-    return min(surprises, 1)
+@pytest.mark.parametrize("variant", VARIANTS)
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_both_barriers_are_needed_and_enough(scenario: str, variant: str, tmp_path: Path) -> None:
+    is_wrong = is_allowed(SCENARIOS[scenario], VARIANTS[variant], tmp_path)
+    assert is_wrong == VARIANTS[variant].is_wrong
 
 
-if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+@pytest.mark.parametrize("variant", LOCK_VARIANTS)
+def test_release_and_acquire_make_a_barrier(variant: str, tmp_path: Path) -> None:
+    assert is_allowed(SHORTEST, LOCK_VARIANTS[variant], tmp_path) == LOCK_VARIANTS[variant].is_wrong
