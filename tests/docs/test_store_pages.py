@@ -282,3 +282,21 @@ def test_store_testing_examples(tmp_path: Path) -> None:
     result = run(sys.executable, "-m", "pytest", *options, cwd=tmp_path)
     assert f"{len(tests)} passed" in result.stdout, result.stdout
     assert run(sys.executable, "-c", program).stdout == "Hello World\n"
+
+
+# ---------------------------------------------------------------------- hot keys
+
+
+@pytest.mark.slow
+@pytest.mark.needs("hot keys")
+def test_hot_keys_can_be_seen(user: dict[str, str]) -> None:
+    (block,) = blocks(section(page("hotcache"), "## See it work"))
+    script = typed_commands(block).replace("-n 1", f"-n 1 --port={free_ports(1)[0]}")
+    script = script.replace("in 1 2 3", "in {1..9}")  # on a busy machine, the lease may be late
+    result = run("bash", "-c", script, cwd=user["HOME"], env=user, stderr=subprocess.STDOUT)
+    for line in block.splitlines():
+        if line.startswith(("OK", "kvctl:", "SERVER", "key ")):
+            assert " ".join(line.partition(", at most")[0].split()) in " ".join(
+                result.stdout.split()
+            )
+    assert re.search(r"^sunrpc-kv-\w+-1-\w+-side$", result.stdout, re.MULTILINE)

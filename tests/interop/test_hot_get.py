@@ -15,6 +15,8 @@ from kvstore.client._generated.store import Store
 from tests.interop.c_programs import SOURCES
 from tests.kvstore.cluster import Kvd, within
 
+pytestmark = pytest.mark.needs("hot keys")
+
 SHARED = Path("/dev/shm")  # noqa: S108 (where Linux keeps shared memory)
 
 FOUND, ABSENT, MISS, UNUSABLE = range(4)

@@ -15,6 +15,7 @@ from kvstore.hotcache.segments import boot_clock, open_reader, stats_name
 from tests.kvstore.client.fake_cluster import Node
 from tests.kvstore.hotcache.in_memory_cache import FAR
 from tests.kvstore.hotcache.real_segments import writer_of
+from tests.machine import require
 
 SIZE = 1 << 18
 """Size of the shared memory in bytes."""
@@ -31,6 +32,7 @@ class SharedKeys:
     """
 
     def __init__(self, node: Node | None = None, *, cluster: int = 7, number: int = 0) -> None:
+        require("hot keys")
         self.segment = CacheSegment(
             cluster, number or (node.number if node is not None else 1), Geometry.fitting(SIZE)
         )

@@ -13,6 +13,7 @@ import pytest
 import kvstore
 from tests.certificates import authority
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, python, tls_flags
+from tests.machine import require
 
 COMMON = """
 import asyncio, os, sys, threading, time
@@ -272,6 +273,8 @@ WITH_BUSY_THREADS = "fork during calls of other threads"
 )
 def test_forking_program(kvd: Kvd, program: str) -> None:
     """Run the program in its own process, because pytest has threads and should not fork."""
+    if "local_cache" in program:
+        require("hot keys")
     has_threads = any(word in program for word in ("threading.", "asyncio.", ".lock(", ".lease("))
     # Before Python 3.14, the warning also counts threads that have just exited, or that restart
     # after the fork.

@@ -14,6 +14,7 @@ from kvstore.hotcache.node_segment import CacheSegment, sweep
 from kvstore.hotcache.segments import semaphore_key
 from kvstore.hotcache.writer import SegmentWriter
 from tests.kvstore.hotcache.in_memory_cache import RoundRobinEviction
+from tests.machine import require
 
 GEOMETRY = Geometry(buckets=8, ways=16, slot_bytes=512)
 
@@ -63,6 +64,7 @@ def lock_file(name: str) -> Path:
 @contextmanager
 def clean_host() -> Iterator[Host]:
     """Yield a host, and check at the end that nothing is left on it. Clean up in any case."""
+    require("hot keys")
     host = Host()
     try:
         yield host

@@ -74,6 +74,7 @@ def test_quiet_watch_survives_compaction_and_restart(etcd: EtcdCluster) -> None:
         assert next(watch).item.value == b"news"
 
 
+@pytest.mark.needs("hot keys")
 def test_other_programs_delay_only_old_etcd(etcd: EtcdCluster, node: EtcdKvd) -> None:
     with kvstore.connect(node.server, local_cache=True) as store, store.watch("quiet") as watch:
         assert within(TIMEOUT, lambda: is_hit(store, "absent", None))
@@ -93,6 +94,7 @@ def test_other_programs_delay_only_old_etcd(etcd: EtcdCluster, node: EtcdKvd) ->
 
 
 @pytest.mark.parametrize("namespace", ["", "a/b"])
+@pytest.mark.needs("hot keys")
 def test_hot_key_follows_changes(node: EtcdKvd, namespace: str) -> None:
     with (
         kvstore.connect(node.server, namespace=namespace, local_cache=True) as store,
@@ -105,6 +107,7 @@ def test_hot_key_follows_changes(node: EtcdKvd, namespace: str) -> None:
         assert within(TIMEOUT, lambda: is_hit(store, "hot", None))
 
 
+@pytest.mark.needs("hot keys")
 def test_calls_that_accept_an_age_do_not_reach_etcd(etcd: EtcdCluster, node: EtcdKvd) -> None:
     transactions = r'grpc_server_started_total\{grpc_method="Txn"[^}]*\}'
     with kvstore.connect(node.server) as store:
@@ -127,6 +130,7 @@ def test_calls_that_accept_an_age_do_not_reach_etcd(etcd: EtcdCluster, node: Etc
                 assert newer.mod_revision == revision
 
 
+@pytest.mark.needs("hot keys")
 def test_policy_holds_for_hot_keys(etcd: EtcdCluster) -> None:
     prefix, group = "--prefix=/policy/", f"--cache-group={grp.getgrgid(os.getegid()).gr_name}"
     with (
@@ -149,6 +153,7 @@ def test_policy_holds_for_hot_keys(etcd: EtcdCluster) -> None:
         assert all(is_denied() for _ in range(20))
 
 
+@pytest.mark.needs("hot keys")
 def test_restored_etcd_is_noticed(tmp_path: Path) -> None:
     with (
         EtcdCluster(tmp_path, *QUICK_START) as etcd,
@@ -175,6 +180,7 @@ def test_restored_etcd_is_noticed(tmp_path: Path) -> None:
         assert next(store.watch("k", revision=revision + 1)).item.value == b"new"
 
 
+@pytest.mark.needs("hot keys")
 def test_too_large_value_of_hot_key_hides_no_event(tmp_path: Path) -> None:
     with (
         EtcdCluster(tmp_path, *QUICK_START, f"--max-request-bytes={8 << 20}") as etcd,
