@@ -6,6 +6,7 @@ import runpy
 import subprocess
 import sys
 from types import SimpleNamespace
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -31,6 +32,13 @@ def test_lock_is_trusted_only_in_checked_builds(
     monkeypatch.setattr(sys, "thread_info", SimpleNamespace(lock=lock))
     monkeypatch.setitem(sys.modules, "atomicshm", None)
     assert runpy.run_path(memory_order.__file__)["is_barrier_confirmed"]() is is_confirmed
+
+
+def test_lock_is_released_and_then_acquired(monkeypatch: pytest.MonkeyPatch) -> None:
+    lock = Mock()
+    monkeypatch.setattr(memory_order, "RLock", lambda: lock)
+    memory_order.cycle_lock()
+    assert lock.mock_calls[-2:] == [call.release(), call.acquire()]
 
 
 def test_atomicshm_is_used_if_installed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from ipc_suite.memory_order import _cycle_lock
+from ipc_suite.memory_order import cycle_lock
 
 QEMU = Path(__file__).parents[2] / "build/arm64/qemu-aarch64-static"
 PROCESSORS = {"ARMv8.0": "cortex-a72", "ARMv8.1": "neoverse-n1"}
@@ -24,8 +24,8 @@ PROCESSORS = {"ARMv8.0": "cortex-a72", "ARMv8.1": "neoverse-n1"}
 # The two system calls mark the barrier in the log.
 PROGRAM = f"""from _thread import RLock
 from posix import getppid
-{inspect.getsource(_cycle_lock)}
-getppid(); _cycle_lock(); getppid()
+{inspect.getsource(cycle_lock)}
+getppid(); cycle_lock(); getppid()
 """
 
 
