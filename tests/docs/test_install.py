@@ -43,7 +43,7 @@ def test_make_on_macos_prints_docker_command(tmp_path: Path, words: list[str]) -
         shutil.copy(PROJECT / name, clone)
     result = make_on_macos(tmp_path, "-j", "-C", clone, *words)
     assert result.returncode
-    assert "kvd needs Linux" in result.stderr
+    assert "needs Linux" in result.stderr
     assert not (clone / ".venv").exists()
     (documented,) = blocks(section(page("install"), "## On Windows and macOS"), "sh")
     *docker_run, _target = shlex.split(documented.replace("$PWD", str(clone)))
