@@ -82,4 +82,4 @@ def main(root: str, *pythons: str) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    sys.exit(main(*sys.argv[1:]) if sys.argv[2:] else __doc__)
