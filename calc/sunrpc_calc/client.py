@@ -36,7 +36,7 @@ from ._generated.calc import (
     answer_default,
     operands,
 )
-from .service import CHANNELS
+from .channels import CHANNELS
 
 if TYPE_CHECKING:
     import argparse
@@ -60,6 +60,7 @@ def build_parser() -> OneLineErrorParser:
     parser.examples = (
         "calc-client localhost add 5 3",
         "calc-client localhost:4045 divide 7 2",
+        "calc-client --uid=1000 localhost add 5 3",
         "calc-client --auth=krb5p localhost add 5 3",
         "calc-client --transport=fifo add 5 3",
     )
@@ -120,7 +121,7 @@ def main() -> int:
     except (NoResultError, ipc_suite.MissingPackageError) as error:
         return _fail(1, error)
     except AuthError:
-        hint = "; try --auth=sys, --auth=krb5p or --tls" if options.auth == "none" else ""
+        hint = "; try --auth=sys, --auth=krb5p or --tls" if isinstance(auth, AuthNone) else ""
         # C clients print the same text (`clnt_perror`), so scripts can match it in either client.
         return _fail(4, f"AUTH failed: RPC: Authentication error{hint}")
     except (CredentialsError, TlsError) as error:
@@ -131,15 +132,13 @@ def main() -> int:
         return _fail(3, error)
     except ValueError as error:  # conflicting options, or a number that needs more than 32 bits
         parser.error(str(error))
-    return _print_result(result, options, auth)
+    return _print_result(result, auth)
 
 
-def _print_result(
-    result: int, options: argparse.Namespace, auth: ClientAuth | ProtectingAuth
-) -> int:
+def _print_result(result: int, auth: ClientAuth | ProtectingAuth) -> int:
     """Print the result, and return the exit code."""
     try:
-        if options.auth != "none":
+        if not isinstance(auth, AuthNone):
             print(f"Using {auth}")
         print(f"Result: {result}", flush=True)
     except OSError as error:

@@ -24,7 +24,8 @@ from rpcgen_py.errors import AuthStat, ConnectError, RpcError
 from rpcgen_py.telemetry import LogCalls, SlowCalls
 
 from ._generated.calc import CALC_PROG, CALC_V1, CALC_V2
-from .service import CHANNELS, Calculator1, Calculator2
+from .channels import CHANNELS
+from .service import Calculator1, Calculator2
 
 if TYPE_CHECKING:
     import argparse
@@ -42,7 +43,7 @@ def build_parser() -> OneLineErrorParser:
     parser.examples = (
         "calc-server",
         "calc-server --port=4045 --no-register",
-        "calc-server --auth=sys --allow-uid=1000",
+        "calc-server --allow-uid=1000",
         "calc-server --auth=krb5p --keytab=calc.keytab",
         "calc-server --tls-cert=server.crt --tls-key=server.key",
         "calc-server --transport=fifo",
@@ -76,17 +77,22 @@ def build_parser() -> OneLineErrorParser:
     parser.add_argument(
         "--auth",
         choices=("none", "sys", *PROTECTIONS, "dh"),
-        default="none",
         help="credentials required for every call. sys: a user id; krb5: a Kerberos ticket; krb5i: "
-        "also integrity checks; krb5p: also encryption; dh: a netname (default: none)",
+        "also integrity checks; krb5p: also encryption; dh: a netname (default: sys with "
+        "--allow-uid, otherwise none)",
     )
     parser.add_argument(
         "--allow-uid",
-        "--allow-principal",
-        dest="allowed",
+        type=int,
         action="append",
-        metavar="USER",
-        help="with --auth, accept only this user; you can repeat this option",
+        metavar="UID",
+        help="accept only this user id; you can repeat this option",
+    )
+    parser.add_argument(
+        "--allow-principal",
+        action="append",
+        metavar="NAME",
+        help="the same for a Kerberos principal or a netname",
     )
     parser.add_argument(
         "--keytab",
@@ -110,8 +116,11 @@ def main() -> int:
     """Run the command and return its exit code."""
     parser = build_parser()
     options = parser.parse_args()
-    if options.allowed and options.auth == "none":
-        parser.error("--allow-uid and --allow-principal need --auth")
+    options.auth = options.auth or ("sys" if options.allow_uid else "none")
+    if options.allow_uid and options.auth != "sys":
+        parser.error(f"--allow-uid needs --auth=sys, not --auth={options.auth}")
+    if options.allow_principal and options.auth in {"none", "sys"}:
+        parser.error("--allow-principal needs --auth=krb5, krb5i, krb5p or dh")
     logging.basicConfig(
         level=logging.INFO if options.log_calls or options.transport else logging.WARNING,
         format="calc-server: %(levelname)s: %(message)s",
@@ -192,6 +201,7 @@ def access_policy(options: argparse.Namespace) -> Policy | None:
     """Return a function that accepts or rejects callers, or None to accept all."""
     if options.auth == "none":
         return None
+    allowed = options.allow_uid or options.allow_principal
 
     def authorize(caller: Identity, _procedure: Procedure[..., Any]) -> int | None:
         user = caller.uid if options.auth == "sys" else caller.principal or None
@@ -200,7 +210,7 @@ def access_policy(options: argparse.Namespace) -> Policy | None:
         process = caller.peer.process
         if user is None:
             return AuthStat.AUTH_TOOWEAK
-        if options.allowed and str(user) not in options.allowed:
+        if allowed and user not in allowed:
             return AuthStat.AUTH_REJECTEDCRED
         if options.auth == "sys" and process and process.uid not in {0, user}:
             return AuthStat.AUTH_REJECTEDCRED

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ipc_suite import TRANSPORTS
 from rpcgen_py.errors import RemoteSystemError
 
 from ._generated.calc import (
@@ -23,9 +22,6 @@ if TYPE_CHECKING:
     from rpcgen_py import Context
 
     from ._generated.calc import answer, operands
-
-CHANNELS = tuple(transport for transport in TRANSPORTS if transport not in {"tcp", "unix"})
-"""The `ipc_suite` transports that need no address. They are local to this host."""
 
 
 def _fits_int(number: int) -> bool:

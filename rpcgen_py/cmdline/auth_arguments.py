@@ -15,10 +15,9 @@ def add_credentials(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--auth",
         choices=("none", "sys", "krb5", "krb5i", "krb5p", "dh"),
-        default="none",
         help="credentials to send. sys: your user and group ids; krb5: your Kerberos ticket; "
         "krb5i: also protect the data's integrity; krb5p: also encrypt it; dh: your netname by "
-        "AUTH_DH, which is weak (default: none)",
+        "AUTH_DH, which is weak (default: sys with --uid, --gid or --gids, otherwise none)",
     )
     parser.add_argument(
         "--service",
@@ -27,13 +26,13 @@ def add_credentials(parser: argparse.ArgumentParser) -> None:
         "the .x file or program, on HOST). For --auth=dh, its netname, such as "
         "unix.files@example.com",
     )
-    parser.add_argument("--uid", type=int, help="user id for --auth=sys (default: yours)")
-    parser.add_argument("--gid", type=int, help="group id for --auth=sys (default: yours)")
+    parser.add_argument("--uid", type=int, help="user id to send with AUTH_SYS (default: yours)")
+    parser.add_argument("--gid", type=int, help="group id to send with AUTH_SYS (default: yours)")
     parser.add_argument(
         "--gids",
         type=_numbers,
         metavar="GID,...",
-        help="supplementary group ids for --auth=sys (default: yours)",
+        help="supplementary group ids (default: yours, or none with --uid or --gid)",
     )
 
 
@@ -52,25 +51,27 @@ def credentials(options: argparse.Namespace, service: str) -> ClientAuth | Prote
     """
     from rpcgen_py.runtime.auth.flavor import AuthNone, AuthSys, process_credentials
 
-    if options.auth != "sys" and (options.uid, options.gid, options.gids) != (None, None, None):
-        raise ValueError("--uid, --gid and --gids need --auth=sys")
-    if options.auth.startswith("krb5"):
+    has_ids = (options.uid, options.gid, options.gids) != (None, None, None)
+    flavor = options.auth or ("sys" if has_ids else "none")
+    if has_ids and flavor != "sys":
+        raise ValueError(f"--uid, --gid and --gids need --auth=sys, not --auth={flavor}")
+    if flavor.startswith("krb5"):
         from rpcgen_py.runtime.auth.kerberos import PROTECTIONS, Kerberos
 
         try:
-            return Kerberos(options.service or service, protection=PROTECTIONS[options.auth])
+            return Kerberos(options.service or service, protection=PROTECTIONS[flavor])
         except ImportError as error:
             raise ValueError(str(error)) from None
-    if options.auth == "dh":
+    if flavor == "dh":
         try:
             from rpcgen_py.runtime.auth.dh.client import AuthDh
             from rpcgen_py.runtime.auth.dh.keys import DhKeys
         except ImportError as error:
             raise ValueError(str(error)) from None
         return AuthDh(DhKeys.read(), server=options.service)
-    if options.auth == "none":
+    if flavor == "none":
         return AuthNone()
-    if (options.uid, options.gid, options.gids) == (None, None, None):
+    if not has_ids:
         return AuthSys.of_process()
     _, uid, gid = process_credentials()
     return AuthSys(
