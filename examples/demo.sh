@@ -1,88 +1,167 @@
 #!/bin/sh
-# Start three nodes, store a value on one of them, and read it from another. Then stop a node: the
-# value is still there. The script prints the commands that it runs, and deletes all files at the end.
+# The whole system in five acts: the store, a hot key, the compiler, the calculator, and C clients.
+# The script prints each command before it runs it, and works in a temporary directory.
 set -eu
 
+project=$(cd "$(dirname "$0")/.." && pwd)
 directory=$(mktemp -d)
-nodes=
+processes=
 cleanup() {
-    for node in $nodes; do
-        kill "$node" 2>/dev/null || true
-    done
-    for node in $nodes; do
-        wait "$node" 2>/dev/null || true
+    trap '' HUP INT PIPE TERM
+    for process in $processes; do
+        kill "$process" 2>/dev/null || true
+        wait "$process" 2>/dev/null || true
     done
     rm -rf "$directory"
 }
 trap cleanup EXIT
+trap 'exit 129' HUP
 trap 'exit 130' INT
+trap 'exit 141' PIPE
 trap 'exit 143' TERM
 
-export XDG_STATE_HOME="$directory"
-for name in $(env | grep -Eo '^KVCTL_[A-Z0-9_]+'); do
+for name in $(env | grep -Eo '^(KVCTL_|KVD_|CALC_|MAKE|MFLAGS)[A-Z0-9_]*'); do
     unset "$name"
 done
+# The nodes stay out of rpcbind, where they would take the entry of a local cluster.
+export XDG_STATE_HOME="$directory" XDG_RUNTIME_DIR="$directory" KVD_NO_RPCBIND=true KVCTL_TIMEOUT=60
 
-# Ports 9001 to 9003, or others if these are taken.
-ports=$(python -c 'from kvstore.local_cluster.cluster import free_ports; print(*free_ports(3, 9001))')
+cd "$directory"
+mkdir -p interfaces examples/c examples/store
+cp "$project"/interfaces/calc.x "$project"/interfaces/kv.x interfaces
+cp "$project"/examples/c/Makefile "$project"/examples/c/*.c examples/c
+cp "$project"/examples/store/hot_key_reader.py examples/store
 
+act() {
+    printf '\n== %s\n' "$1"
+}
+
+run() {
+    echo "\$ $1"
+    eval "$1"
+}
+
+# start NAME COMMAND: run a server in the background, with its output in NAME.out and NAME.log.
 start() {
-    peers=
-    for other in $ports; do
-        [ "$other" = "$2" ] || peers="$peers${peers:+,}localhost:$other"
-    done
-    echo "\$ kvd --id=$1 --port=$2 --peers=$peers &"
-    kvd --id="$1" --port="$2" --peers="$peers" >>"$directory/kvd-$1.log" 2>&1 &
-    nodes="$nodes $!"
-    first=${first:-$!}
+    echo "\$ $2 &"
+    : >"$1.out"
+    eval "exec $2" >>"$1.out" 2>"$1.log" &
+    processes="$! $processes"
 }
 
-has_node_ended() {
-    for node in $nodes; do
-        kill -0 "$node" 2>/dev/null || return 0
-    done
-    return 1
-}
-
-# A new node answers when it has met the others and there is a leader. A busy machine takes long.
-wait_for() {
+# wait_until PIDS COMMAND...: wait for a command to succeed. Fail if one of the processes exits first.
+wait_until() {
+    pids=$1
+    shift
     deadline=$(($(date +%s) + 120))
-    until kvctl --server="localhost:$1" --timeout=2 health >/dev/null 2>&1; do
-        if [ "$(date +%s)" -ge "$deadline" ] || has_node_ended; then
-            echo "the nodes did not start; their output:" >&2
-            tail -n 20 "$directory"/kvd-*.log >&2
-            exit 1
-        fi
+    until "$@" >/dev/null 2>&1; do
+        for pid in $pids; do
+            kill -0 "$pid" 2>/dev/null || return 1
+        done
+        [ "$(date +%s)" -lt "$deadline" ] || return 1
         sleep 0.2
     done
 }
 
-# Print a command, and run it.
-run() {
-    port=$1
-    shift
-    typed=
-    for word in "$@"; do
-        case $word in *' '*) word="\"$word\"" ;; esac
-        typed="$typed $word"
-    done
-    echo "\$ kvctl --server=localhost:$port$typed"
-    kvctl --server="localhost:$port" "$@"
+fail() {
+    echo "demo: $1" >&2
+    tail -n 20 ./*.log >&2
+    exit 1
 }
 
-id=0
-for port in $ports; do
-    id=$((id + 1))
-    start "$id" "$port"
-done
-for port in $ports; do
-    wait_for "$port"
-done
+# free_ports COUNT FIRST: the usual ports, or others if these are taken.
+free_ports() {
+    python -c "from kvstore.local_cluster.cluster import free_ports; print(*free_ports($1, $2))"
+}
 
-# shellcheck disable=SC2086  # the lists are words
-set -- $ports
-run "$1" put mykey "Hello World"
-run "$2" get mykey
+start_calculator() {
+    start calc "calc-server --auth=sys --allow-uid=$uid$1"
+    wait_until $! test -s calc.out && head -n 1 calc.out
+}
+
+has_c_toolchain() {
+    printf '#include <rpc/rpc.h>\nint main(void) { return 0; }\n' >probe.c
+    command -v make && rpcgen -h interfaces/calc.x && ${CC:-cc} -I/usr/include/tirpc probe.c -ltirpc -o probe
+}
+
+act "A cluster of three nodes keeps a value when one of them stops"
+# shellcheck disable=SC2046  # the ports are words
+set -- $(free_ports 3 9001)
+start kvd1 "kvd --id=1 --port=$1 --peers=localhost:$2,localhost:$3"
+first_node=$!
+start kvd2 "kvd --id=2 --port=$2 --peers=localhost:$1,localhost:$3"
+start kvd3 "kvd --id=3 --port=$3 --peers=localhost:$1,localhost:$2"
+for port in "$@"; do
+    wait_until "$processes" kvctl --server="localhost:$port" --timeout=2 health || fail "the nodes did not start"
+done
+run "kvctl --server=localhost:$1 put mykey \"Hello World\""
+run "kvctl --server=localhost:$2 get mykey"
 echo "\$ kill %1"
-kill "$first"
-run "$2" get mykey
+kill "$first_node"
+wait "$first_node" || true
+processes=${processes%"$first_node "}
+run "kvctl --server=localhost:$2 get mykey"
+
+act "An application on the same host reads that key from shared memory"
+run "export KVCTL_SERVER=localhost:$2,localhost:$3"
+run "python examples/store/hot_key_reader.py mykey"
+
+act "The compiler turns calc.x into codecs, client stubs and server skeletons"
+run "grep 'int ADD' interfaces/calc.x"
+run "rpcgen-py compile interfaces/calc.x"
+run "grep -Eo '^class (operands|CALC_V1\w+)' calc.py"
+
+act "The calculator registers, answers an AUTH_SYS call, and refuses another uid"
+uid=$(id -u)
+other_uid=$((uid == 9999 ? 9998 : 9999))
+if ! services=$(rpcgen-py services localhost 2>/dev/null); then
+    registry=private
+    echo "# No rpcbind is running, so this uses a private portmapper, which needs no root."
+    start portmapper "rpcgen-py portmapper --per-user"
+    wait_until $! rpcgen-py services localhost || registry=none
+elif echo "$services" | grep -q "^$((0x31230000)) "; then
+    registry=none
+    echo "# rpcbind already lists a calculator, so this one leaves that entry alone and uses a port."
+else
+    registry=rpcbind
+fi
+if [ "$registry" != none ] && ! start_calculator ""; then
+    registry=none
+    echo "# Registration failed, so the calculator uses a port: $(tail -n 1 calc.log)"
+fi
+server=localhost
+if [ "$registry" = none ]; then
+    port=$(free_ports 1 4045)
+    start_calculator " --no-register --port=$port" || fail "the calculator did not start"
+    server=localhost:$port
+fi
+run "calc-client --auth=sys $server add 7 9"
+code=0
+run "calc-client --uid=$other_uid $server add 7 9" 2>&1 || code=$?
+[ "$code" = 4 ] || fail "the calculator did not refuse uid $other_uid"
+
+act "C clients, built with stock rpcgen, call the store and the calculator"
+if ! has_c_toolchain >/dev/null 2>&1; then
+    echo "# Skipped. On Debian or Ubuntu, install gcc, rpcsvc-proto, libtirpc-dev and rpcbind."
+elif ! ./probe 2>/dev/null; then
+    echo "# Skipped, because programs cannot run in ${directory%/*}. Set TMPDIR to another directory."
+else
+    run "make -s -C examples/c"
+    run "examples/c/kv_client $KVCTL_SERVER get mykey"
+    case $registry in
+        rpcbind) run "examples/c/calc_client localhost multiply 7 6" ;;
+        private) echo "# Skipped calc_client, which finds its server through rpcbind. Install and start rpcbind." ;;
+        none) echo "# Skipped calc_client, which finds its server through rpcbind." ;;
+    esac
+fi
+
+activate=$(command -v kvctl)
+activate=${activate%/*}/activate
+act "What to try next"
+cat <<NEXT
+. ${activate#"$project"/}
+eval "\$(kvctl cluster start)"    # a cluster of your own, with a status page
+kvctl put mykey "Hello World"
+kvctl cluster wipe --yes         # when you are done
+README.md continues with Python, C and your own RPC service, and docs/README.md lists all guides.
+NEXT

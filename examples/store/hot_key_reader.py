@@ -1,15 +1,17 @@
-"""A program that reads one key many times, from the shared memory of a node on this host.
+"""An application that reads one key many times, from the shared memory of a node on this host.
 
     $ eval "$(kvctl cluster start)"
     $ kvctl put colour red
     $ python3 hot_key_reader.py colour
     colour: red
-    9998 of 10000 reads came from shared memory
+    9998 of 10000 reads came from shared memory, and the median read took 1.6 µs
 
-The count varies. The first reads are calls, from which the node learns that the key is hot.
+The figures vary. The first reads are RPC calls, from which the node learns that the key is hot.
 """
 
+import statistics
 import sys
+import time
 from argparse import ArgumentParser
 
 import kvstore
@@ -22,14 +24,20 @@ def main() -> None:
     parser = ArgumentParser(description="Read a key many times, from shared memory if possible.")
     parser.add_argument("key")
     key = parser.parse_args().key
+    durations = []
     try:
         with kvstore.connect(local_cache=True) as store:
             for _ in range(READS):
-                # Each read sees every acknowledged change, if the hosts' clocks run at nearly the
-                # same speed. So you need no copy of your own.
+                start = time.perf_counter()
+                # A lease read sees every acknowledged write, provided that the hosts' clocks run
+                # at nearly the same rate, so you need no cache of your own.
                 item = store.get(key, consistency="lease")
+                durations.append(time.perf_counter() - start)
             print(f"{key}: {item.text if item else 'no such key'}")
-            print(f"{store.cache.hits} of {READS} reads came from shared memory")
+            print(
+                f"{store.cache.hits} of {READS} reads came from shared memory,",
+                f"and the median read took {statistics.median(durations) * 1e6:.1f} µs",
+            )
             if store.cache.reason:  # for example, no node runs on this host
                 print(store.cache.reason)
     except kvstore.KvError as error:

@@ -29,4 +29,4 @@ def test_printed_command_runs_demo(tmp_path: Path) -> None:
         docker("image", "rm", image)
     assert result.returncode == 0, result
     assert "Creating .venv" in result.stdout
-    assert result.stdout.endswith("get mykey\nHello World\n")
+    assert "== What to try next" in result.stdout
