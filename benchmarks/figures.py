@@ -9,6 +9,9 @@ A comment directly after a number names its figure, as `section.name`:
     3.5.30<!--=workloads.etcd-->                  the version of a peer
 
 Numbers get two significant digits.
+
+To keep these comments out of a page, put the text into a file of its own. The lines between
+`<!-- begin PATH -->` and `<!-- end -->` are replaced by that file, with figures but no comments.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ _FIGURE = re.compile(
     rf"(?P<text>{FAILS}|(?:{_LOW_END})?{_NUMBER})?"
     r"(?P<comment><!--=(?P<name>.*?)(?P<claim>[<>]1)?-->)"
 )
+_BLOCK = re.compile(r"(?P<begin><!-- begin (?P<path>\S+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
 
 Figures = Mapping[str, float | str | None]
 """Numbers and versions by name. None stands for a row that failed."""
@@ -59,7 +63,13 @@ def find_pages() -> list[Path]:
 
 def fill_in(page: str, figures: Figures) -> str:
     """Return the text of a page with current figures. Raises `FigureError`."""
+    page = _BLOCK.sub(lambda match: match["begin"] + _format_block(match["path"], figures), page)
     return _FIGURE.sub(lambda match: _format_figure(match, figures) + match["comment"], page)
+
+
+def _format_block(path: str, figures: Figures) -> str:
+    text = (PROJECT / path).read_text(encoding="utf-8")
+    return _FIGURE.sub(lambda match: _format_figure(match, figures), text)
 
 
 def _format_figure(match: re.Match[str], figures: Figures) -> str:

@@ -92,7 +92,7 @@ def run(*, quick: bool) -> Section:
             "etcd, s": f"{statistics.median(etcd for _, etcd in pairs):.1f}",
         }
         ratio = statistics.median(kvd / etcd for kvd, etcd in pairs)
-        rows.append(Row(content.name, cells | {"ratio": f"{ratio:.2f}"}))
+        rows.append(Row(content.name, cells | {"median ratio": f"{ratio:.2f}"}))
         figures[content.figure] = ratio
     return Section("A new member under load", rows, figures, find_versions("etcd"))
 

@@ -162,7 +162,11 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], Figures]:
         }
     rows = [_row(name, timing, timings, fallbacks) for name, timing in timings.items()]
     rows += [Row(name, {"ns": f"skipped: {reason}"}) for name, reason in skipped.items()]
-    figures: Figures = {}
+    figures: Figures = {
+        f"rate.{name}": 1 / timings[way].median
+        for name, way in (("again", MEMO), ("first", NO_MEMO), ("redis", REDIS_PY))
+        if way in timings
+    }
     for read, own_way in (("again", MEMO), ("first", NO_MEMO), ("call", RPC)):
         figures[f"us.{read}"] = timings[own_way].median * 1e6
         for peer, other_way in (("redis", REDIS_PY), ("memcached", PYLIBMC)):

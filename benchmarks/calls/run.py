@@ -119,6 +119,15 @@ def _loads(directory: Path, stack: ExitStack, scale: float) -> list[Load]:
     return loads
 
 
+# name of the figure → load
+RATES = {
+    "rate.ours": "our client → our threads, tcp",
+    "rate.c": "C client → C, tcp",
+    "rate.grpcio": "grpcio → grpcio",
+    "rate.ours-aio": "our asyncio client, 64 together → our asyncio",
+    "rate.grpc-aio": "grpc.aio, 64 together → grpc.aio",
+}
+
 # name of the figure → our load, and the load to compare it with
 RATIOS = {
     "c": ("our client → our threads, tcp", "C client → C, tcp"),
@@ -145,11 +154,11 @@ def run(*, quick: bool) -> Section:
                 rates[load.name].append(load.rate())
     medians = {name: statistics.median(values) for name, values in rates.items()}
     rows = [Row(name, {"calls/s": f"{median:,.0f}"}) for name, median in medians.items()]
-    figures: Figures = {}
+    figures: Figures = {name: medians[load] for name, load in RATES.items()}
     for name, (own_load, other_load) in RATIOS.items():
         ratios = [a / b for a, b in zip(rates[own_load], rates[other_load], strict=True)]
         figures[name] = statistics.median(ratios)
-        rows.append(Row(f"({own_load}) ÷ ({other_load})", {"ratio": f"{figures[name]:.2f}"}))
+        rows.append(Row(f"({own_load}) ÷ ({other_load})", {"median ratio": f"{figures[name]:.2f}"}))
     title = f"Calls per second, medians of {ROUNDS} rounds, one core"
     return Section(title, rows, figures, find_versions("rpcgen", "grpcio"))
 

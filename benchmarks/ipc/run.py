@@ -52,7 +52,7 @@ def run(*, quick: bool) -> Section:
     ratios = {comparison.name: comparison.ratio for comparison in comparisons}
     figures = {figure: ratios[row] for figure, row in FIGURES.items()}
     peers = find_versions("faster-fifo", "fasteners", "filelock", "lmdb")
-    return Section("Processes of one host, ipc_suite beside its peers", rows, figures, peers)
+    return Section("IPC: ipc_suite compared with its peers", rows, figures, peers)
 
 
 def blur(directory: Path, *, quick: bool) -> Comparison:

@@ -63,7 +63,7 @@ def run(*, quick: bool) -> Section:
     finally:
         shutil.rmtree(directory)
     peers = find_versions("etcd", "pyqwest")
-    return Section("kvd on etcd beside a direct client", rows, figures, peers)
+    return Section("kvd on etcd, compared with a direct client", rows, figures, peers)
 
 
 @contextmanager
@@ -103,4 +103,4 @@ def _row(name: str, pairs: list[tuple[LoadRun, LoadRun]], ratio: float) -> Row:
         cells[f"{system}, calls/s"] = f"{statistics.median(run.rate for run in runs):,.0f}"
         median = statistics.median(run.median for run in runs)
         cells[f"{system}, median ms"] = f"{median / 1e3:.2f}"
-    return Row(name, cells | {"ratio": f"{ratio:.2f}"})
+    return Row(name, cells | {"median ratio": f"{ratio:.2f}"})

@@ -69,7 +69,7 @@ class Pair:
             cells[f"{system}, calls/s"] = f"{statistics.median(r.rate for r in runs):,.0f}"
             cells[f"{system}, median ms"] = f"{statistics.median(r.median for r in runs) / 1e3:.2f}"
             cells[f"{system}, p95 ms"] = f"{statistics.median(r.p95 for r in runs) / 1e3:.2f}"
-        cells["ratio"] = f"{self.rate_ratio:.2f}"
+        cells["median ratio"] = f"{self.rate_ratio:.2f}"
         leader, kernel, follower = map(statistics.median, zip(*self.cpu, strict=True))
         cells["leader's CPU, us/call"] = f"{leader:.0f}"
         cells["in the kernel"] = f"{kernel:.0f}"
@@ -123,7 +123,7 @@ def run(*, quick: bool) -> Section:
         rows.append(Row("fdatasync of 4 KiB", {"ours, median ms": f"{figures['sync']:.3f}"}))
     finally:
         shutil.rmtree(directory)
-    title = "One key on three nodes beside etcd, with load generators in C"
+    title = "One key on three nodes, compared with etcd, with load generators in C"
     return Section(title, rows, figures, find_versions("etcd"))
 
 

@@ -60,7 +60,7 @@ def run(*, quick: bool) -> Section:
         rows.append(Row(row, cells | {"ratio": f"{ratio:.2f}"}))
         figures |= {f"{language}.{name}": ratio, f"{language}-ms.{name}": our_time}
     peers = find_versions("etcd", "aetcd", "grpcio") | {"clientv3": find_go_client_version()}
-    return Section(f"Latency of gets beside puts, with {keys:,} keys", rows, figures, peers, NOTE)
+    return Section(f"Latency of gets during puts, with {keys:,} keys", rows, figures, peers, NOTE)
 
 
 def _measure(

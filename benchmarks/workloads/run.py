@@ -35,8 +35,9 @@ GO_ETCD = GO_LIBRARIES / "src/go.etcd.io/etcd"
 NOTE = """\
 Each side has three nodes, and 20,000 keys with values of 256 bytes. Callers choose keys at random.
 In Python, our asyncio client calls kvd and aetcd calls etcd; each is given the leader, and only the
-leader. In Go, etcd's own client calls both, and spreads its calls over all three nodes. The ratio
-is our rate divided by etcd's, as the median of rounds in which both sides take turns."""
+leader. In Go, etcd's own client calls both, and spreads its calls over all three nodes. Both sides
+take turns for three rounds. The last column is the median of each round's kvd ÷ etcd, which differs
+from the quotient of the median rates if the rounds were noisy."""
 
 
 class Workload(NamedTuple):
@@ -93,13 +94,12 @@ def run(*, quick: bool) -> Section:
         for language, client in (("python", python_client), ("go", go_client)):
             for workload, result in measure_all(client, run_servers, quick=quick).items():
                 rows.append(_row(language, workload, result))
-                ratio, rate = (
-                    (result.ratio, result.kvd) if isinstance(result, Rates) else (None, None)
-                )
+                rate, etcd_rate, ratio = result if isinstance(result, Rates) else (None,) * 3
                 figures[f"{language}.{workload.row}"] = ratio
                 figures[f"{language}-rate.{workload.row}"] = rate
+                figures[f"{language}-etcd-rate.{workload.row}"] = etcd_rate
     peers = find_versions("etcd", "aetcd", "grpcio") | {"clientv3": find_go_client_version()}
-    return Section("Everyday workloads beside etcd", rows, figures, peers, NOTE)
+    return Section("Everyday workloads, compared with etcd", rows, figures, peers, NOTE)
 
 
 def _row(language: str, workload: Workload, result: Rates | LoadError) -> Row:
@@ -107,9 +107,9 @@ def _row(language: str, workload: Workload, result: Rates | LoadError) -> Row:
     if isinstance(result, Rates):
         cells["kvd, calls/s"] = f"{result.kvd:,.1f}"
         cells["etcd, calls/s"] = f"{result.etcd:,.1f}"
-        cells["ratio"] = f"{result.ratio:.2f}"
+        cells["median ratio"] = f"{result.ratio:.2f}"
     else:
-        cells["ratio"] = f"fails {result}"
+        cells["median ratio"] = f"fails {result}"
     return Row(f"{language.title()}, {workload.row}", cells)
 
 

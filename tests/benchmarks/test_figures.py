@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from benchmarks.figures import PROJECT, FigureError, fill_in, find_pages, read_figures
@@ -32,6 +34,12 @@ def test_pages_have_current_figures() -> None:
 def test_figure_is_replaced(old_text: str, name: str, new_text: str) -> None:
     rest = f"<!--={name}--> times, with 3 nodes."
     assert fill_in(old_text + rest, FIGURES) == new_text + rest
+
+
+def test_block_is_replaced_without_comments(tmp_path: Path) -> None:
+    (tmp_path / "table.md").write_text("| 0<!--=a.get--> |\n")
+    page = f"Before\n<!-- begin {tmp_path}/table.md -->\n%s<!-- end -->\nAfter\n"
+    assert fill_in(page % "old\ntext\n", FIGURES) == page % "| 26,000 |\n"
 
 
 @pytest.mark.parametrize(
