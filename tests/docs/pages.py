@@ -204,15 +204,3 @@ def on_free_ports(script: str, *documented: int) -> str:
     for port, free_port in zip(documented, free_ports(len(documented)), strict=True):
         script = script.replace(str(port), str(free_port))
     return script
-
-
-PARTS_WITHOUT_TOOLS = ("## A local cluster", "## RPC from Python", "## IPC")
-"""The README's sections that need only Python. The tests of C and containers run the others."""
-
-
-def follow_readme(terminal: Terminal, text: str) -> None:
-    """Run the commands of a part of the README, and give its server time to start."""
-    for step in script_steps(on_free_ports(text, 4045)):
-        terminal.follow(step)
-        if step.command.endswith("> log &"):
-            terminal.type("until [ -s log ]; do sleep 0.05; done")

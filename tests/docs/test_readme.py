@@ -1,53 +1,66 @@
-"""The commands of the README, and `make demo`. They run unchanged except for the ports."""
+"""The examples of the README and of calc/README.md, and the installation that `make` does."""
 
 from __future__ import annotations
 
 import os
 import re
-import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import (
-    PARTS_WITHOUT_TOOLS,
-    PROJECT,
-    README,
-    Terminal,
+from tests.docs.pages import PROJECT, README, Terminal, on_free_ports, run, section
+from tests.docs.readme import (
+    CLUSTER,
+    CLUSTER_IN_PYTHON,
+    SERVICES,
     follow_readme,
-    run,
-    section,
+    host_without_rpcbind,
 )
-from tests.kvstore.cluster import TRANSCRIPT
+from tests.interop.test_c_examples import copy_examples
+from tests.kvstore.engine.etcd.cluster import EtcdCluster
 from tests.network_namespaces import PrivateHost
 
 pytestmark = pytest.mark.core
 
+CALCULATOR = (PROJECT / "calc/README.md").read_text()
 
-@pytest.mark.parametrize("heading", PARTS_WITHOUT_TOOLS)
-def test_readme_commands(user: dict[str, str], heading: str) -> None:
+
+@pytest.mark.parametrize(
+    "text", [CLUSTER_IN_PYTHON, SERVICES, CALCULATOR], ids=["cluster", "services", "calc"]
+)
+def test_examples_need_only_python(user: dict[str, str], text: str) -> None:
     home = Path(user["HOME"])
-    (home / "tour").mkdir()
-    with Terminal(["env", f"--chdir={home}", "bash"], user) as terminal:
-        follow_readme(terminal, section(README, heading))
-    assert not list(home.rglob("cluster.json"))
+    with (
+        host_without_rpcbind() as inside,
+        Terminal(inside("env", f"--chdir={home}", "bash"), user) as terminal,
+    ):
+        follow_readme(terminal, text)
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
-def test_readme_commands_for_etcd(user: dict[str, str]) -> None:
-    with PrivateHost(rpcbind=False) as host, Terminal(host.inside("bash"), user) as terminal:
-        follow_readme(terminal, section(README, "## etcd's API"))
+@pytest.mark.needs("hot keys")
+def test_all_examples_with_rpcbind(user: dict[str, str]) -> None:
+    home = Path(user["HOME"])
+    copy_examples(home)
+    (home / "examples/store").symlink_to(PROJECT / "examples/store")
+    with (
+        PrivateHost(rpcbind=True) as host,
+        Terminal(host.inside("env", f"--chdir={home}", "bash"), user) as terminal,
+    ):
+        follow_readme(terminal, CLUSTER)
+        assert not list(home.rglob("cluster.json"))
+        follow_readme(terminal, SERVICES)
 
 
-def test_demo_prints_transcript_and_cleans_up(user: dict[str, str]) -> None:
-    variables = {"KVCTL_OUTPUT": "json", "KVCTL_TLS": "1", "KVCTL_USER": "alice"}
-    result = run("sh", PROJECT / "examples/demo.sh", env=user | variables)
-    output = result.stdout
-    for documented_port, port in enumerate(re.findall(r"--port=(\d+)", output), 9001):
-        output = output.replace(port, str(documented_port))
-    assert (output, result.stderr, result.returncode) == (TRANSCRIPT, "", 0)
-    assert list(Path(user["HOME"]).iterdir()) == []
+@pytest.mark.slow
+def test_scaling_out(user: dict[str, str], tmp_path: Path) -> None:
+    with EtcdCluster(tmp_path) as etcd, Terminal(["bash"], user) as terminal:
+        text = on_free_ports(section(README, "## Scaling out"), 9001)
+        (port,) = re.findall(r"--port=(\d+)", text)
+        terminal.type(f"cd '{tmp_path}'; export KVD_NO_RPCBIND=true")
+        follow_readme(terminal, re.sub(r"etcd1:\S+", etcd.endpoints[0], text))
+        _, output = terminal.type(f"kvctl --server=localhost:{port} put k v; kill $!; wait $!")
+    assert output[0].startswith("OK (replicated by etcd")
 
 
 def test_make_announces_slow_installation(tmp_path: Path) -> None:
