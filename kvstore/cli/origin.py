@@ -54,8 +54,8 @@ def check_target(
         problems.append(
             f"revisions and fencing numbers would go back from {needed_revision} to {revision}; "
             "raise this cluster's revision with the snapshot restore of kvctl or etcdutl, and "
-            f"--bump-revision={needed_revision + REVISION_MARGIN} (the steps are under 'Moving' in "
-            "docs/operations/etcd.md); if no program remembers the old numbers, add "
+            f"--bump-revision={needed_revision + REVISION_MARGIN} (the steps are under 'Migration' "
+            "in docs/operations/etcd.md); if no program remembers the old numbers, add "
             "--allow-lower-revisions"
         )
     if problems:

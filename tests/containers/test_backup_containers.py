@@ -24,7 +24,7 @@ def test_backup_is_restored(tmp_path: Path) -> None:
         Terminal(["bash"], {**os.environ}) as bash,
     ):
         text = (
-            section(page("backup"), "## In containers")
+            section(page("backup"), "## Containers")
             .replace("docker compose", shlex.join(containers.command))
             .replace("kvd-restored", volume)
         )

@@ -13,6 +13,7 @@ from tests.docs.operator_hosts import build_wheel
 from tests.docs.pages import (
     PATH,
     PROJECT,
+    README,
     blocks,
     make_on_macos,
     page,
@@ -35,6 +36,12 @@ ssh() { cd host1 && "${@:2}"; }
 """
 
 
+def test_page_opens_with_installation_of_readme() -> None:
+    """`make tour` runs these commands. After a release, the page names the package instead."""
+    commands = blocks(page("install"), "sh")[0].replace("sunrpc-kv[", ".[")
+    assert commands in README
+
+
 @pytest.mark.parametrize("words", [["demo"], ["test"], ["test", "PYTEST_ARGS=-k 'a or b'"]])
 def test_make_on_macos_prints_docker_command(tmp_path: Path, words: list[str]) -> None:
     clone = tmp_path / "Ann's projects"
@@ -45,7 +52,7 @@ def test_make_on_macos_prints_docker_command(tmp_path: Path, words: list[str]) -
     assert result.returncode
     assert "needs Linux" in result.stderr
     assert not (clone / ".venv").exists()
-    (documented,) = blocks(section(page("install"), "## On Windows and macOS"), "sh")
+    (documented,) = blocks(section(page("install"), "## macOS and Windows"), "sh")
     *docker_run, _target = shlex.split(documented.replace("$PWD", str(clone)))
     assert shlex.split(result.stdout) == [*docker_run, *words]
 
@@ -68,7 +75,7 @@ def test_program_is_shipped_with_generated_module(tmp_path: Path) -> None:
     # The dependencies come from this environment, so the test needs no network.
     environment = os.environ | {"PATH": PATH, "PIP_NO_INDEX": "1", "PIP_NO_DEPS": "1"}
     download, install, directory = map(
-        typed_commands, blocks(section(page("install"), "## With your own program"))
+        typed_commands, blocks(section(page("install"), "## Deploying your application"))
     )
     for script, packages in {
         f"{download}\ncd host1; export PIP_TARGET=site PYTHONPATH=site\n{install}": host / "site",

@@ -1,4 +1,4 @@
-"""The section "Moving" of etcd.md, followed in both directions with a policy and a lock."""
+"""The section "Migration" of etcd.md, followed in both directions with a policy and a lock."""
 
 from __future__ import annotations
 
@@ -82,7 +82,9 @@ def test_move_to_etcd_and_back(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path) as etcd:
         reader = Reader(tmp_path, etcd, etcdutl)
 
-        export, save, restore, set_policy, import_ = steps(section(page("etcd"), "### To etcd"))
+        export, save, restore, set_policy, import_ = steps(
+            section(page("etcd"), "### Migrate to etcd")
+        )
         with Kvd(tmp_path / "old") as old:
             with kvstore.connect(old.server, namespace="shop", timeout=60.0) as store:
                 for number in range(50):
@@ -107,7 +109,7 @@ def test_move_to_etcd_and_back(tmp_path: Path) -> None:
             check_keys(node)
             second_number = fencing_number(node)
 
-            text = section(page("etcd"), "### From etcd")
+            text = section(page("etcd"), "### Migrate from etcd")
             export, save, restore, set_policy, import_ = steps(text)
             reader.follow(export)
     with Kvd(tmp_path / "empty") as empty:

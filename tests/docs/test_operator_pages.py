@@ -24,7 +24,7 @@ from tests.kvstore.cluster import within
 pytestmark = pytest.mark.slow
 
 ADD_A_HOST = "## Add a host"
-INSTALL = section(page("install"), "## On a server")
+INSTALL = section(page("install"), "## Installing on a server")
 
 
 @pytest.fixture(scope="module")
@@ -89,7 +89,7 @@ def test_sizing_commands(hosts: ServiceHosts) -> None:
 def test_prometheus_reaches_nodes(hosts: ServiceHosts) -> None:
     if not shutil.which("prometheus"):
         pytest.skip("needs prometheus")
-    text = section(page("monitoring"), "## Set it up")
+    text = section(page("monitoring"), "## Setup")
     copy, rest = text.split("3. On host4")
     hosts.follow(copy)
     (job,) = blocks(rest, "yaml")
@@ -146,7 +146,7 @@ def test_replace_dead_host(hosts: ServiceHosts) -> None:
     """Replace a host that has lost everything, and then one that has lost its data directory."""
     host1, host3 = hosts.terminals["host1"], hosts.terminals["host3"]
     copy, remove, add, options, _, promote, compare, change, restart = steps(
-        section(page("first-cluster"), "## Replace a dead host")
+        section(page("first-cluster"), "## Replace a failed host")
     )
     output_of(host1, "echo --log-level=INFO | sudo tee -a /etc/sunrpc-kv/kvd.options")
     directories = "/etc/sunrpc-kv /var/lib/sunrpc-kv /etc/systemd/system/kvd.service"
@@ -209,7 +209,7 @@ def test_upgrade_without_downtime(hosts: ServiceHosts) -> None:
     new = old._replace(command=old.command.replace("0.1.0", "0.2.0"))
     check, *upgrade = steps(section(text, "### Upgrade a node"))
     upgrade = [new, *upgrade]
-    downgrade = [old, *steps(section(text, "### Go back"))]
+    downgrade = [old, *steps(section(text, "### Roll back"))]
     show_level, compare = steps(section(text, "### After the last node"))
     host1, client = hosts.terminals["host1"], hosts.terminals[CLIENT]
     write_later_wheel(hosts.home("host1"))
@@ -246,7 +246,7 @@ def test_set_policy_and_revoke_right(hosts: ServiceHosts) -> None:
     warning, confirmation = output_of(host1, "kvctl put mykey 'Hello World'")
     assert warning == "kvctl: the policy denies this to you; using the cluster key"
     assert confirmation == "OK (replicated to 3 nodes)"
-    hosts.follow(section(page("auth-kv"), "### Revoke a right"))
+    hosts.follow(section(page("auth-kv"), "### Revoke a permission"))
     assert exit_code_of(host1, f"{web} put shop/open no") == ExitCode.DENIED
     assert output_of(host1, f"{web} get shop/open") == ["yes"]
 

@@ -93,7 +93,7 @@ def test_disaster_recovery_commands(user: dict[str, str], tmp_path: Path) -> Non
 
 @pytest.mark.slow
 def test_restore_on_own_host(user: dict[str, str]) -> None:
-    (block,) = blocks(section(page("backup"), "## Restore a cluster on your own host"))
+    (block,) = blocks(section(page("backup"), "## Restore a local cluster"))
     script = f"""
         trap 'kvctl cluster stop --dir restored' EXIT
         eval "$(kvctl cluster start --port=9001)"

@@ -1,7 +1,7 @@
 """Damaged files in the data directories of a real cluster.
 
-Nodes must report the damage and must not spread it. The tests follow the steps of "A damaged or
-lost directory" in docs/operations/operations.md.
+Nodes must report the damage and must not spread it. The tests follow the steps of "Damaged or
+lost data directories" in docs/operations/operations.md.
 """
 
 from __future__ import annotations

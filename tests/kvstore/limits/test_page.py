@@ -27,7 +27,7 @@ LIMITS: dict[str, tuple[object, ...]] = {
     "a value": ("test_oversized_field_gets_garbage_args", kv.KV_VALUE_MAX),
     "a transaction": ("test_longer_transaction_is_rejected", kv.KV_TXN_MAX),
     "a request": ("test_request_size_is_limited", kv.KV_REQUEST_MAX),
-    "a change": ("test_change_of_more_keys_is_rejected", kv.KV_CHANGE_KEYS_MAX),
+    "a write": ("test_change_of_more_keys_is_rejected", kv.KV_CHANGE_KEYS_MAX),
     "a lease": ("test_keys_of_a_lease_are_limited", command_results.LEASE_KEYS_MAX),
     "calls_per_connection": (
         "test_calls_of_a_connection_wait",
@@ -40,11 +40,11 @@ LIMITS: dict[str, tuple[object, ...]] = {
         forwarding.MAX_CALLS,
         forwarding.MAX_CALLS_PER_CONNECTION,
     ),
-    "changes to ranges, and revocations of leases": (
+    "range writes and lease revocations": (
         "test_scanning_changes_do_not_block_others",
         CONFIG.max_scanning_changes,
     ),
-    "changes in the log": (
+    "writes in the log": (
         "test_changes_wait_for_room_in_the_log",
         OPTIONS.max_in_log,
         OPTIONS.max_uncommitted_size,

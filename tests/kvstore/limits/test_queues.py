@@ -74,7 +74,7 @@ def test_large_calls_wait(node: LimitedNode, connect: Connect) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("value_size", [1, (1 << 20) - 1000], ids=["count", "bytes"])
 def test_changes_wait_for_room_in_the_log(value_size: int) -> None:
-    max_count, max_bytes = documented("changes in the log")
+    max_count, max_bytes = documented("writes in the log")
     limit = min(max_count, max_bytes // value_size)
     group, leader = Group.settled(3)
     group.hold_disks(*group.followers())

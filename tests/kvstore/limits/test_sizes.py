@@ -63,7 +63,7 @@ def test_longer_transaction_is_rejected(kvd: Kvd, part: str) -> None:
 
 
 def test_change_of_more_keys_is_rejected(kvd: Kvd, connect: Connect) -> None:
-    (limit,) = documented("a change")
+    (limit,) = documented("a write")
     client, deletion = connect(kvd), delete_op(prefix(b"many/"))
     puts = [put_op(b"many/%d" % number) for number in range(limit + 1)]
     txns = [

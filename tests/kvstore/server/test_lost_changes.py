@@ -83,7 +83,7 @@ def test_changes_left_on_one_node_are_recovered(tmp_path: Path, crashes_as_leade
         assert "Remove no member" in nodes[holder].stop()
 
         # Run the documented commands. In the example, `holder` is node 2 and is still running.
-        text = section(page("disaster-recovery"), "## Acknowledged changes are missing")
+        text = section(page("disaster-recovery"), "## Acknowledged writes are missing")
         commands = typed_commands(text).replace("kill %2", "").replace("node-2", f"node-{holder}")
         environment = ENVIRONMENT | {"KVCTL_SERVER": majority}
         result = run("bash", "-ec", commands, cwd=tmp_path, env=environment)

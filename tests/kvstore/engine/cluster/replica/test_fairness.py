@@ -97,7 +97,7 @@ async def test_event_loop_runs_between_changes_of_a_batch(tmp_path: Path) -> Non
 
 
 async def test_scanning_changes_do_not_block_others(tmp_path: Path) -> None:
-    (limit,) = documented("changes to ranges, and revocations of leases")
+    (limit,) = documented("range writes and lease revocations")
     vfs = GatedVfs()
     async with serving(tmp_path, vfs) as node:
         vfs.gate.clear()

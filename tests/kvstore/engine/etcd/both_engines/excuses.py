@@ -53,7 +53,7 @@ class Difference(NamedTuple):
 
 def documented_differences() -> list[str]:
     """Return the titles of the page's list."""
-    section = PAGE.read_text().partition("### Answers that differ\n")[2].partition("\n#")[0]
+    section = PAGE.read_text().partition("### Differences in responses\n")[2].partition("\n#")[0]
     return re.findall(r"^- \*\*(.+?)\.\*\*", section, re.MULTILINE)
 
 
@@ -164,9 +164,9 @@ EXCUSES: dict[str, Callable[[Difference], bool]] = {
     "The start of the next page": _is_start_of_filtered_page,
     "A watch from a compacted revision": _is_watch_at_compaction,
     "The list of namespaces": _has_same_namespaces,
-    "The time that a lease has left": _is_rounded_time,
-    "A change that changes nothing": _is_revision_of_receipt,
-    "The result of a repeated transaction": _is_forgotten_result,
+    "A lease's remaining TTL": _is_rounded_time,
+    "A no-op write": _is_revision_of_receipt,
+    "The result of a retried transaction": _is_forgotten_result,
 }
 
 
