@@ -81,9 +81,9 @@ def configure_popen_test(parser: OneLineErrorParser) -> None:
     parser.description = (
         "Verify pipes to and from shell commands, like those of popen and pclose in C."
     )
-    parser.examples = ("ipc_suite popen-test", "ipc_suite popen-test --rounds=500 -o json")
+    parser.examples = ("ipc_suite popen-test", "ipc_suite popen-test --rounds=10k -o json")
     add_option(
-        parser, "--rounds=N", "commands to run when checking for descriptor leaks", count, 10_000
+        parser, "--rounds=N", "commands to run when checking for descriptor leaks", count, 500
     )
     add_output_format(parser)
 
