@@ -311,7 +311,7 @@ def configure_supervise(parser: OneLineErrorParser) -> None:
     """Add the arguments and options of the command."""
     parser.description = (
         "Run a command, and restart it when it fails. The supervisor forwards signals to the "
-        "command and its child processes. SIGTERM and Ctrl-C also end the supervisor. The exit "
+        "command and its child processes. SIGTERM and Ctrl-C also stop the supervisor. The exit "
         "code is that of the last run. The command can read from a file or pipe, but not from the "
         "terminal."
     )
@@ -329,7 +329,7 @@ def configure_supervise(parser: OneLineErrorParser) -> None:
         "500ms",
     )
     add_option(
-        parser, "--max-restarts=N", "give up after N restarts in a row (default: never)", count
+        parser, "--max-restarts=N", "give up after N consecutive restarts (default: never)", count
     )
     add_option(
         parser,

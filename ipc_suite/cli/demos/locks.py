@@ -293,8 +293,8 @@ def configure_producer_consumer(parser: OneLineErrorParser) -> None:
         "ipc_suite producer-consumer --items=100k -o json",
     )
     for name, default, limit, help_text in (
-        ("producers", 3, 100, "processes that make items"),
-        ("consumers", 2, 100, "processes that take items"),
+        ("producers", 3, 100, "number of producers"),
+        ("consumers", 2, 100, "number of consumers"),
         ("buffer-size", 10, 10**6, "items that the buffer holds"),
         ("items", 1000, 10**8, "items to pass"),
     ):

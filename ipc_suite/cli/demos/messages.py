@@ -215,7 +215,7 @@ def configure_submit(parser: OneLineErrorParser) -> None:
     add_option(
         parser, "--timeout=TIME", "maximum time to wait while the queue is full", seconds, "10s"
     )
-    add_option(parser, "--wait", "wait until the job ends, and exit with its exit code")
+    add_option(parser, "--wait", "wait until the job finishes, and exit with its exit code")
     add_name_option(parser, "jobs", "name of the queue")
 
 

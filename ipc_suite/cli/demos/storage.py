@@ -27,7 +27,7 @@ RECORD_ACTIONS: Final = {
     "get": ("print the value of a key; exit code 1 if there is none", "get colour"),
     "delete": ("delete a key; exit code 1 if there is none", "delete colour"),
     "list": ("print all keys and values", "list -o json"),
-    "lock-test": ("have processes take turns holding the lock on a key", "lock-test colour"),
+    "lock-test": ("make several processes contend for a key's lock", "lock-test colour"),
 }
 """The summary and an example for each subcommand."""
 
@@ -49,7 +49,7 @@ _TURN_SECONDS: Final = 0.1
 
 def configure_records(parser: OneLineErrorParser) -> None:
     """Add the subcommands and their arguments."""
-    parser.description = "Keep small records in a file that many processes may change at once."
+    parser.description = "Store small records in a file that many processes can write at once."
     parser.examples = tuple(
         f"ipc_suite records {example}" for _, example in RECORD_ACTIONS.values()
     )
@@ -140,7 +140,7 @@ def _print_line(text: str) -> None:
 def configure_mmapdb(parser: OneLineErrorParser) -> None:
     """Add the subcommands and their arguments."""
     parser.description = (
-        "Keep data in a memory-mapped file, which many processes may read and change at once."
+        "Store data in a memory-mapped file that many processes can read and write at once."
     )
     parser.examples = tuple(
         f"ipc_suite mmapdb {example}" for _, example in DATABASE_ACTIONS.values()
