@@ -204,7 +204,7 @@ def test_demo_with_etcd_cleans_up(etcd: EtcdCluster, tmp_path: Path) -> None:
 
 
 def test_nightly_job_is_retried_only_after_failure(user: dict[str, str]) -> None:
-    text = section(page("client"), "### Do something once a night, on one of three hosts")
+    text = section(page("client"), "### Cron jobs on several hosts")
     home = Path(user["HOME"])
     (script,) = blocks(text, "sh")
     (home / "nightly.sh").write_text(script)
@@ -290,7 +290,7 @@ def test_store_testing_examples(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.needs("hot keys")
 def test_hot_keys_can_be_seen(user: dict[str, str]) -> None:
-    (block,) = blocks(section(page("hotcache"), "## See it work"))
+    (block,) = blocks(section(page("hotcache"), "## Example"))
     script = typed_commands(block).replace("-n 1", f"-n 1 --port={free_ports(1)[0]}")
     script = script.replace("in 1 2 3", "in {1..9}")  # on a busy machine, the lease may be late
     result = run("bash", "-c", script, cwd=user["HOME"], env=user, stderr=subprocess.STDOUT)
