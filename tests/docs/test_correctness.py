@@ -63,10 +63,10 @@ def test_failed_check_leaves_promises_in_doubt() -> None:
     output, _ = process.communicate(timeout=60)
     assert process.returncode == 1
     assert (
-        "IN DOUBT   An acknowledged change is never lost\n           1,200 power losses\n" in output
+        "IN DOUBT   An acknowledged write is never lost\n           1,200 power losses\n" in output
     )
-    assert "not tried  A lease never ends early\n" in output
-    assert "FAILED: a change is lost\n  To repeat it: repeat 8\n" in output
+    assert "not tried  A lease never expires early\n" in output
+    assert "FAILED: a change is lost\n  To reproduce it: repeat 8\n" in output
 
 
 def test_undetected_defect_leaves_promise_in_doubt() -> None:
@@ -80,14 +80,14 @@ def test_undetected_defect_leaves_promise_in_doubt() -> None:
     }
     output, _ = start(repr(attacks)).communicate(timeout=60)
     assert "IN DOUBT   A watch delivers each change once and in order\n" in output
-    assert "Promises: 13 not tried, 1 IN DOUBT." in output
+    assert "Guarantees: 13 not tried, 1 IN DOUBT." in output
 
 
 def test_run_without_attacks_fails() -> None:
     process = start("prove.ATTACKS", "--minutes=0")
     output, _ = process.communicate(timeout=60)
     assert process.returncode == 1
-    assert "Promises: 14 not tried." in output
+    assert "Guarantees: 14 not tried." in output
 
 
 def processes_with(text: str) -> list[str]:

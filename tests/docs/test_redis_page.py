@@ -91,6 +91,6 @@ def test_migration_from_redis(tmp_path: Path, redis_port: int) -> None:
 
 
 def test_redis_counter(tmp_path: Path) -> None:
-    (counter,) = blocks(section(REDIS, "## Count"), "python")
+    (counter,) = blocks(section(REDIS, "## Counters"), "python")
     with Kvd(tmp_path) as node:
         assert python(counter.replace("localhost:9001", node.server)).stdout == "1\n2\n"
