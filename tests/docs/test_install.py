@@ -37,9 +37,9 @@ ssh() { cd host1 && "${@:2}"; }
 
 
 def test_page_opens_with_installation_of_readme() -> None:
-    """`make tour` runs these commands. After a release, the page names the package instead."""
-    commands = blocks(page("install"), "sh")[0].replace("sunrpc-kv[", ".[")
-    assert commands in README
+    """`make tour` runs this command. After a release, the page names the package instead."""
+    command = blocks(page("install"), "sh")[0].splitlines()[-1].replace("sunrpc-kv[", ".[")
+    assert f"`{command}`" in README
 
 
 @pytest.mark.parametrize("words", [["demo"], ["test"], ["test", "PYTEST_ARGS=-k 'a or b'"]])
