@@ -114,30 +114,6 @@ def steps(text: str) -> Iterator[Step]:
             yield Step(host[1] if host else "", "\n".join(lines[:length]), lines[length:])
 
 
-def script_steps(text: str) -> Iterator[Step]:
-    """Yield the commands and Python programs of a page. Comments after each show its output."""
-    scripts = re.findall(r"^```(sh|python)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    assert scripts, text
-    for language, block in scripts:
-        if language == "python":
-            printed = re.findall(r"^# (.*)", block, re.MULTILINE)
-            yield Step("", f"python3 -c {shlex.quote(block)}", printed)
-            continue
-        command = ""
-        output: list[str] = []
-        for line in block.splitlines():
-            if not command:
-                command = line
-            elif not _is_complete(command):
-                command += f"\n{line}"
-            elif line.startswith("# "):
-                output.append(line[2:])
-            else:
-                yield Step("", command, output)
-                command, output = line, []
-        yield Step("", command, output)
-
-
 def _is_complete(command: str) -> bool:
     """Return True unless the command continues on the next line."""
     try:
