@@ -116,7 +116,7 @@ uid=$(id -u)
 other_uid=$((uid == 9999 ? 9998 : 9999))
 if ! services=$(rpcgen-py services localhost 2>/dev/null); then
     registry=private
-    echo "# No rpcbind is running, so this uses a private portmapper, which needs no root."
+    echo "# No rpcbind is running, so a private portmapper stands in for it."
     start portmapper "rpcgen-py portmapper --per-user"
     wait_until $! rpcgen-py services localhost || registry=none
 elif echo "$services" | grep -q "^$((0x31230000)) "; then

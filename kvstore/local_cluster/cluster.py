@@ -216,7 +216,7 @@ def _load_nodes(directory: ClusterDirectory, options: StartOptions) -> list[Loca
     if options.nodes not in {None, len(nodes)}:
         raise ClusterMismatchError(
             f"{directory.path}: already contains a {len(nodes)}-node cluster; choose another "
-            "--dir for a new one"
+            "--dir, or delete it with kvctl cluster wipe"
         )
     if options.tls and not directory.certificates.exists():
         raise ClusterMismatchError(

@@ -13,8 +13,12 @@ from rpcgen_py.runtime.rpcbind.locate import local_rpcbind
 from tests.docs.pages import README, Step, Terminal, section, steps
 from tests.network_namespaces import PrivateHost
 
-CLUSTER = section(README, "## Run a cluster")
-CLUSTER_IN_PYTHON = re.sub(r"(?s)### From C.*(?=\$ kvctl cluster wipe)", "```console\n", CLUSTER)
+CLUSTER = re.sub(
+    r"`(kvctl cluster wipe --yes)`",
+    r"\n```console\n$ \1\n```\n",
+    section(README, "## Run a cluster"),
+)
+CLUSTER_IN_PYTHON = re.sub(r"(?s)### From C.*(?=When you are done)", "", CLUSTER)
 """The same without the steps that need a C compiler, a clone, or a processor with hot keys."""
 
 SERVICES = section(README, "## Write an RPC service") + section(README, "## The calculator")

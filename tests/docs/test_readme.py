@@ -47,9 +47,11 @@ def test_all_examples_with_rpcbind(user: dict[str, str]) -> None:
         PrivateHost(rpcbind=True) as host,
         Terminal(host.inside("env", f"--chdir={home}", "bash"), user) as terminal,
     ):
+        entries = host.run("rpcinfo", "-p").stdout
         follow_readme(terminal, CLUSTER)
         assert not list(home.rglob("cluster.json"))
         follow_readme(terminal, SERVICES)
+        assert host.run("rpcinfo", "-p").stdout == entries
 
 
 @pytest.mark.slow
