@@ -453,3 +453,18 @@ def test_late_accepting_thread_ends_quietly(
     has_stopped.set()
     thread.join()
     assert not caplog.records
+
+
+def test_serve_forever_handles_signal_delivered_to_another_thread() -> None:
+    """The kernel picks another thread if the main one already has a signal pending."""
+    program = """if True:
+        import os, signal, threading
+        from rpcgen_py import Server
+
+        with Server() as server:
+            server.listen("tcp://127.0.0.1:0")
+            signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+            threading.Timer(0.2, signal.raise_signal, [signal.SIGTERM]).start()
+            server.serve_forever()
+    """
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=STEP_TIMEOUT)
