@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
     from rpcgen_py import Identity, Policy, Procedure, ProtectingServerAuth, ServerAuth
 
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
 
 def build_parser() -> OneLineErrorParser:
     """Build the command-line parser."""
@@ -125,8 +127,8 @@ def main() -> int:
         level=logging.INFO if options.log_calls or options.transport else logging.WARNING,
         format="calc-server: %(levelname)s: %(message)s",
     )
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)  # raises KeyboardInterrupt
+    for number in STOP_SIGNALS:
+        signal.signal(number, interrupt_once)
     try:
         with ExitStack() as stack:
             serve(options, stack)
@@ -140,6 +142,13 @@ def main() -> int:
     except ValueError as error:
         parser.error(str(error))
     return 0
+
+
+def interrupt_once(*_: object) -> None:
+    """Raise KeyboardInterrupt. Later signals do nothing, so that the server can unregister."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+    raise KeyboardInterrupt
 
 
 def serve(options: argparse.Namespace, stack: ExitStack) -> None:
