@@ -3,11 +3,11 @@
 # The script prints each command before it runs it, and works in a temporary directory.
 set -eu
 
-project=$(cd "$(dirname "$0")/.." && pwd)
-directory=$(mktemp -d)
+project=$(realpath "$(dirname "$0")/..")
+directory=$(realpath "$(mktemp -d)")
 processes=
 cleanup() {
-    trap '' HUP INT PIPE TERM
+    trap '' HUP INT QUIT PIPE TERM
     for process in $processes; do
         kill "$process" 2>/dev/null || true
         wait "$process" 2>/dev/null || true
@@ -17,6 +17,7 @@ cleanup() {
 trap cleanup EXIT
 trap 'exit 129' HUP
 trap 'exit 130' INT
+trap 'exit 131' QUIT
 trap 'exit 141' PIPE
 trap 'exit 143' TERM
 
@@ -24,7 +25,8 @@ for name in $(env | grep -Eo '^(KVCTL_|KVD_|CALC_|MAKE|MFLAGS)[A-Z0-9_]*'); do
     unset "$name"
 done
 # The nodes stay out of rpcbind, where they would take the entry of a local cluster.
-export XDG_STATE_HOME="$directory" XDG_RUNTIME_DIR="$directory" KVD_NO_RPCBIND=true KVCTL_TIMEOUT=60
+export KVD_NO_RPCBIND=true
+export XDG_STATE_HOME="$directory" XDG_RUNTIME_DIR="$directory" KVCTL_TIMEOUT=60 PYTHONUTF8=1
 
 cd "$directory"
 mkdir -p interfaces examples/c examples/store
@@ -42,10 +44,11 @@ run() {
 }
 
 # start NAME COMMAND: run a server in the background, with its output in NAME.out and NAME.log.
+# In a session of its own, it gets only the signal from `cleanup`; a second one would kill a node.
 start() {
     echo "\$ $2 &"
     : >"$1.out"
-    eval "exec $2" >>"$1.out" 2>"$1.log" &
+    eval "exec setsid $2" >>"$1.out" 2>"$1.log" &
     processes="$! $processes"
 }
 
@@ -77,6 +80,12 @@ free_ports() {
 start_calculator() {
     start calc "calc-server --auth=sys --allow-uid=$uid$1"
     wait_until $! test -s calc.out && head -n 1 calc.out
+}
+
+# use_port NAME: give up on registering, because the server NAME has failed.
+use_port() {
+    registry=none
+    echo "# That failed, so the calculator uses a port: $(tail -n 1 "$1.log")"
 }
 
 has_c_toolchain() {
@@ -114,21 +123,19 @@ run "grep -Eo '^class (operands|CALC_V1\w+)' calc.py"
 act "The calculator registers, answers an AUTH_SYS call, and refuses another uid"
 uid=$(id -u)
 other_uid=$((uid == 9999 ? 9998 : 9999))
-if ! services=$(rpcgen-py services localhost 2>/dev/null); then
-    registry=private
+services=$(rpcgen-py services localhost 2>&1) && registry=rpcbind || registry=private
+if echo "$services" | grep -q "did not reply in time"; then
+    registry=none
+    echo "# rpcbind is not responding, so the calculator uses a port."
+elif [ "$registry" = private ]; then
     echo "# No rpcbind is running, so a private portmapper stands in for it."
     start portmapper "rpcgen-py portmapper --per-user"
-    wait_until $! rpcgen-py services localhost || registry=none
+    wait_until $! rpcgen-py services localhost || use_port portmapper
 elif echo "$services" | grep -q "^$((0x31230000)) "; then
     registry=none
     echo "# rpcbind already lists a calculator, so this one leaves that entry alone and uses a port."
-else
-    registry=rpcbind
 fi
-if [ "$registry" != none ] && ! start_calculator ""; then
-    registry=none
-    echo "# Registration failed, so the calculator uses a port: $(tail -n 1 calc.log)"
-fi
+[ "$registry" = none ] || start_calculator "" || use_port calc
 server=localhost
 if [ "$registry" = none ]; then
     port=$(free_ports 1 4045)
