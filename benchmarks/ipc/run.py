@@ -25,6 +25,7 @@ FIGURES = {
     "ring.queue": "ring, 64-byte messages / multiprocessing.Queue",
     "mutex.fasteners": "mutex, 100 times / fasteners",
     "mutex.filelock": "mutex, 100 times / filelock",
+    "records.sqlite-wal": "record file, 1,000 updates / sqlite, WAL",
     "database.sqlite": "mapped database, 1,000 gets / sqlite, WAL",
     "database.lmdb": "mapped database, 1,000 gets / lmdb",
 }
