@@ -24,8 +24,7 @@ from tests.docs.readme import (
     host_without_rpcbind,
     with_documented_figures,
 )
-from tests.interop.c_programs import require_tools
-from tests.interop.test_c_examples import copy_examples
+from tests.interop.c_programs import copy_examples, require_tools
 from tests.kvstore.cluster import TRANSCRIPT
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
 from tests.network_namespaces import PrivateHost, command, first_line

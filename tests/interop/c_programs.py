@@ -183,3 +183,13 @@ def run(command: list[str], directory: Path) -> None:
     """Run a tool. If it fails, the test fails with its output."""
     process = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     assert process.returncode == 0, f"{' '.join(command)}: {process.stdout}{process.stderr}"
+
+
+def copy_examples(directory: Path) -> Path:
+    """Copy the sources of the examples, as they are in a new checkout. Return their directory."""
+    require_tools()
+    examples = directory / "examples" / "c"
+    built_files = shutil.ignore_patterns("build", "*_client")
+    shutil.copytree(PROJECT / "examples" / "c", examples, ignore=built_files)
+    (directory / "interfaces").symlink_to(PROJECT / "interfaces")
+    return examples
