@@ -6,10 +6,10 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from rpcgen_py.errors import ConnectError
-from rpcgen_py.runtime.rpcbind.locate import local_rpcbind
+from rpcgen_py.runtime.rpcbind.locate import SYSTEM_RPCBINDS, local_rpcbind
 from tests.docs.pages import README, Step, Terminal, section, steps
 from tests.network_namespaces import PrivateHost
 
@@ -24,19 +24,19 @@ CLUSTER_IN_PYTHON = re.sub(r"(?s)### From C.*(?=When you are done)", "", CLUSTER
 SERVICES = section(README, "## Write an RPC service") + section(README, "## The calculator")
 
 
+def _has_rpcbind() -> bool:
+    with suppress(ConnectError), local_rpcbind(start=False) as rpcbind:
+        return rpcbind.address in SYSTEM_RPCBINDS
+    return False
+
+
 @contextmanager
 def host_without_rpcbind() -> Iterator[Callable[..., list[str]]]:
     """Yield a function that returns the command line for a host where no rpcbind runs.
 
     That is this machine if possible, since a private host needs root.
     """
-    try:
-        local_rpcbind(start=False).close()
-    except ConnectError:
-        has_rpcbind = False
-    else:
-        has_rpcbind = True
-    if has_rpcbind:
+    if _has_rpcbind():
         with PrivateHost(rpcbind=False) as host:
             yield host.inside
     else:
