@@ -8,6 +8,7 @@ import selectors
 import socket
 import threading
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Self, Unpack
 
@@ -51,9 +52,6 @@ log = rate_limited_logger(__name__)
 
 _CLOSE_TIMEOUT: Final = 1.0
 """Seconds to wait for a connection's thread or the accepting thread to exit."""
-
-SIGNAL_CHECK_INTERVAL: Final = 1.0
-"""Seconds that the main thread may sleep. A signal delivered to another thread does not wake it."""
 
 _MAX_WAKE_BYTES: Final = 64
 """Maximum number of bytes to read at once from the socket that wakes the accepting thread."""
@@ -230,8 +228,7 @@ class Server:
         """Serve until Ctrl-C, or until a signal handler or another thread calls `stop`."""
         self.start()
         with suppress(KeyboardInterrupt):
-            while not self._stopped.wait(SIGNAL_CHECK_INTERVAL):
-                pass
+            self._stopped.wait(inf)
 
     def stop(self, grace: float = 5.0) -> None:
         """Stop accepting calls, wait up to `grace` seconds for running ones, and stop.
