@@ -63,6 +63,8 @@ def find_pages() -> list[Path]:
 
 def fill_in(page: str, figures: Figures) -> str:
     """Return the text of a page with current figures. Raises `FigureError`."""
+    if page.count("<!-- begin ") != len(_BLOCK.findall(page)):
+        raise FigureError("<!-- begin PATH -->: no matching <!-- end -->; add it")
     page = _BLOCK.sub(lambda match: match["begin"] + _format_block(match["path"], figures), page)
     return _FIGURE.sub(lambda match: _format_figure(match, figures) + match["comment"], page)
 

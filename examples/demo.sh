@@ -4,7 +4,8 @@
 set -eu
 
 project=$(realpath "$(dirname "$0")/..")
-directory=$(realpath "$(mktemp -d)")
+directory=$(mktemp -d)
+directory=$(realpath "$directory")  # TMPDIR may be relative
 processes=
 cleanup() {
     trap '' HUP INT QUIT PIPE TERM

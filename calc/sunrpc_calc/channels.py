@@ -1,4 +1,4 @@
-"""The IPC channels over which `--transport` can carry the calculator instead of TCP or UDP."""
+"""The IPC channels for `--transport`, which both commands need but the service does not."""
 
 from ipc_suite import TRANSPORTS
 

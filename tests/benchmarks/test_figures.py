@@ -48,6 +48,7 @@ def test_block_is_replaced_without_comments(tmp_path: Path) -> None:
         ("1<!--=a.put,swap-->", "no figure 'a.swap'"),
         ("1<!--=a.lease-->", "'a.lease' failed"),
         ("fails<!--=a.put,lease-->", "'a.lease' failed"),
+        ("<!-- begin table.md -->\nstale\n", "no matching <!-- end -->"),
         ("1 <!--=a.put-->", "no number before it"),
         ("1<!--=a.put,get<1-->", "is now 1.0 to 26,000"),
         ("1<!--=a.put,get>1-->", "is now 1.0 to 26,000"),

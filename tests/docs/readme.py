@@ -53,7 +53,7 @@ def with_documented_figures(output: str) -> str:
 
 
 def _steps(text: str) -> Iterator[Step]:
-    """Yield a step for each command, program, and file that the preceding paragraph names."""
+    """Yield a step for each command and code block. Code is run, or saved if it has a name."""
     for block in re.finditer(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
         language, code = block.groups()
         paragraph = text[: block.start()].rstrip().rpartition("\n\n")[2]
