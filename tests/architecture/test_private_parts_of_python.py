@@ -12,13 +12,13 @@ pytestmark = pytest.mark.core
 
 NEWEST_CHECKED = (3, 15)
 
-HANDLERS = "rpcgen_py/runtime/transport/aio/handlers.py"
+EAGER_TASKS = "rpcgen_py/runtime/transport/aio/eager_tasks.py"
 USES = [
     # Tested in test_help.py, and by the tests of completion
     ("rpcgen_py/cmdline/argument_parser.py", "self._actions"),
-    # Tested in test_eager_start.py and test_jobs.py. The import is only for Python 3.11.
-    (HANDLERS, "._asyncio_future_blocking"),
-    (HANDLERS, "from asyncio.tasks import _enter_task, _leave_task"),
+    # Tested in test_eager_tasks.py and test_jobs.py. The import is only for Python 3.11.
+    (EAGER_TASKS, "._asyncio_future_blocking"),
+    (EAGER_TASKS, "from asyncio.tasks import _enter_task, _leave_task"),
 ]
 
 

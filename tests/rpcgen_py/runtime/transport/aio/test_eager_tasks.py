@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from rpcgen_py.runtime.transport.aio.handlers import EagerStarter
+from rpcgen_py.runtime.transport.aio.eager_tasks import run_eagerly
 from tests.rpcgen_py.runtime.transport.harness import LOOPS, run
 
 pytestmark = pytest.mark.parametrize("loop", LOOPS)
@@ -35,7 +35,7 @@ async def outside_of_tasks(action: Callable[[], Any]) -> Any:
 async def start(coroutine: Coroutine[Any, Any, Any]) -> Any:
     """Start a coroutine; return its result, or a task if it has to wait."""
     loop = asyncio.get_running_loop()
-    return await outside_of_tasks(lambda: EagerStarter(loop).run(coroutine))
+    return await outside_of_tasks(lambda: run_eagerly(coroutine, loop))
 
 
 async def finish(coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -90,12 +90,14 @@ def test_waiting_coroutine_becomes_a_task(loop: str, wait: Callable[[], Awaitabl
 def test_handlers_can_await_the_same_future(loop: str) -> None:
     async def main() -> list[int]:
         running_loop = asyncio.get_running_loop()
-        starter, future = EagerStarter(running_loop), running_loop.create_future()
+        future = running_loop.create_future()
 
         async def handler() -> Any:
             return await future
 
-        tasks = await outside_of_tasks(lambda: [starter.run(handler()) for _ in range(2)])
+        tasks = await outside_of_tasks(
+            lambda: [run_eagerly(handler(), running_loop) for _ in range(2)]
+        )
         running_loop.call_later(0.001, future.set_result, 7)
         return await asyncio.gather(*tasks)
 
@@ -136,13 +138,11 @@ def test_context_variables_are_kept_and_isolated(loop: str) -> None:
 async def test_first_step_has_a_current_task(loop: str) -> None:
     async def handler(wait: bool) -> None:
         task = asyncio.current_task()
-        assert task is not None
+        assert isinstance(task, asyncio.Task)
         assert not task.done()
-        assert task.get_name() == task.get_name()  # each access reaches the same task
         if wait:
             await asyncio.sleep(0)
-            assert asyncio.current_task() is not None
-            assert task.get_name() == asyncio.current_task().get_name()  # type: ignore[union-attr]  # asserted above
+            assert asyncio.current_task() is task
 
     await finish(handler(False))
     await finish(handler(True))
@@ -166,7 +166,7 @@ def test_early_cancellation_reaches_the_wait(loop: str, iterations: int) -> None
         event_loop = asyncio.get_running_loop()
 
         def start_and_cancel() -> asyncio.Task[str]:
-            task = EagerStarter(event_loop).run(ignore_cancellation(events))
+            task = run_eagerly(ignore_cancellation(events), event_loop)
             assert isinstance(task, asyncio.Task)
             if not iterations:
                 task.cancel()
@@ -191,7 +191,7 @@ def test_early_cancellation_reaches_awaited_task(loop: str) -> None:
             await child
 
         def start_and_cancel() -> asyncio.Task[None]:
-            task = EagerStarter(event_loop).run(handler())
+            task = run_eagerly(handler(), event_loop)
             assert isinstance(task, asyncio.Task)
             task.cancel()
             return task
@@ -216,11 +216,10 @@ def test_cancelling_stale_task_does_not_affect_next_handler(loop: str) -> None:
 
     async def main() -> Any:
         event_loop = asyncio.get_running_loop()
-        starter = EagerStarter(event_loop)
 
         def keep_start_and_cancel() -> asyncio.Task[str]:
-            starter.run(keep())
-            task = starter.run(handler())
+            run_eagerly(keep(), event_loop)
+            task = run_eagerly(handler(), event_loop)
             assert isinstance(task, asyncio.Task)
             assert kept_tasks[0] is not None
             kept_tasks[0].cancel()
