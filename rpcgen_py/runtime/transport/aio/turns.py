@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -21,27 +21,28 @@ class TurnScheduler:
     """The queue of connections that wait for a turn, with one round in each loop iteration.
 
     In its turn, a connection works for `time_slice` seconds. While the server `is_full`,
-    connections can also wait for room. Call `schedule_round` after you have reset that flag.
+    connections can also wait for room. Call `schedule_round` after you have reset that flag. A
+    callback that is already in a queue keeps its place.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.is_full = False
         self.time_slice = TIME_SLICE  # 0 if other connections have their turn first
-        self._turn_queue: deque[Callable[[], None]] = deque()
-        self._room_queue: deque[Callable[[], None]] = deque()
+        self._turn_queue: OrderedDict[Callable[[], None], None] = OrderedDict()
+        self._room_queue: OrderedDict[Callable[[], None], None] = OrderedDict()
         self._is_round_scheduled = False
         self._round_deadline = 0.0
 
     def wait_for_turn(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, after the callbacks that are already queued."""
-        self._turn_queue.append(callback)
+        self._turn_queue[callback] = None
         self.schedule_round()
         self._check_round()
 
     def wait_for_room(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, when there may be room for another call."""
-        self._room_queue.append(callback)
+        self._room_queue[callback] = None
 
     def schedule_round(self) -> None:
         """Run a round in the next iteration of the event loop, if a connection can continue."""
@@ -59,11 +60,12 @@ class TurnScheduler:
         try:
             while self.time_slice:
                 if self._room_queue and not self.is_full:
-                    self._turn_queue.append(self._room_queue.popleft())
+                    callback, _ = self._room_queue.popitem(last=False)
+                    self._turn_queue[callback] = None
                 if not self._turn_queue:
                     break
-                continue_connection = self._turn_queue.popleft()
-                continue_connection()
+                callback, _ = self._turn_queue.popitem(last=False)
+                callback()
                 self._check_round()
         finally:  # the others continue even if one of them raises an exception
             self._is_round_scheduled = False

@@ -279,7 +279,7 @@ class Server:
         """Cancel the remaining calls, and wait for the threads to exit."""
         for stream in self._other_streams():
             stream.connection.cancel()
-            stream.hang_up()
+            stream.drop()
             # Let one more handler run, because a handler that hangs never releases its turn.
             self._shared_state.handler_semaphore.release()
         self._join(monotonic() + _CLOSE_TIMEOUT)
