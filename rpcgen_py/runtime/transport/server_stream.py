@@ -55,8 +55,9 @@ class ServerStreamBase(ABC):
         self._core = core
         self._limits = limits
         self._max_queued = limits.max_queued
+        self._call_timeout = limits.call_timeout
         self._parser = limits.parser()
-        self._state = OPEN
+        self._state: StreamState = OPEN
         self._call_count = 0  # calls that have started, and whose replies come later
         self._deferred_calls: dict[bytes, Call] = {}  # those whose handlers wait, by xid
         self._batch: list[bytes] = []
@@ -69,8 +70,7 @@ class ServerStreamBase(ABC):
 
     def _accept(self, data: bytes, start: int, end: int) -> Call | bytes | None:
         """Check a record as `ServerCore.accept` does, but ignore a call that is in progress."""
-        timeout = self._limits.call_timeout
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = None if self._call_timeout is None else monotonic() + self._call_timeout
         call = self._core.accept(data, start, end, self.connection, deadline)
         if self._deferred_calls and isinstance(call, Call):
             return None if call.repeats(self._deferred_calls.get(call.xid_bytes)) else call

@@ -85,5 +85,7 @@ else:
             self.awaited = None
             return self.coroutine.throw(error)
 
-        def __await__(self) -> NoReturn:
-            raise NotImplementedError
+        def close(self) -> NoReturn:
+            raise NotImplementedError  # tasks only send and throw
+
+        __await__ = close
