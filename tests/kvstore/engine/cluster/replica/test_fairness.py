@@ -12,8 +12,7 @@ import pytest
 
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
-from kvstore.engine.cluster.node.large_replies import BYTES_PER_TURN, LargeReplies
-from kvstore.engine.cluster.node.range_scheduler import RangeScheduler
+from kvstore.engine.cluster.node.turns import BYTES_PER_TURN, LargeReplies, RangeScheduler
 from kvstore.engine.cluster.replica.reads import ReadCoordinator
 from kvstore.engine.errors import NodeError
 from kvstore.engine.interface import future_callback
@@ -48,7 +47,7 @@ def delete_all() -> commands.command:
 
 async def test_concurrent_ranges_share_one_step_a_turn() -> None:
     store = store_of(95)
-    range_scheduler = RangeScheduler(asyncio.get_running_loop(), KEYS_PER_TURN)
+    range_scheduler = RangeScheduler(KEYS_PER_TURN)
     reads = [store.range(b"", COUNT_ALL) for _ in range(30)]
     tasks = [asyncio.create_task(range_scheduler.read(read, read_call(soon()))) for read in reads]
     keys_read = [0]
@@ -61,7 +60,7 @@ async def test_concurrent_ranges_share_one_step_a_turn() -> None:
 
 async def test_short_ranges_overtake_those_of_another_connection() -> None:
     store, small_store = store_of(2000), store_of(3)
-    range_scheduler = RangeScheduler(asyncio.get_running_loop(), KEYS_PER_TURN)
+    range_scheduler = RangeScheduler(KEYS_PER_TURN)
     reads = [store.range(b"", COUNT_ALL) for _ in range(20)]
     long = [
         asyncio.create_task(range_scheduler.read(read, FakeReadCall(soon(60), peer="busy")))
@@ -77,7 +76,7 @@ async def test_short_ranges_overtake_those_of_another_connection() -> None:
 
 @pytest.mark.parametrize(("seconds", "is_cancelled"), [(0.0, False), (10.0, True)])
 async def test_unfinished_range_is_rejected(seconds: float, is_cancelled: bool) -> None:
-    range_scheduler = RangeScheduler(asyncio.get_running_loop(), KEYS_PER_TURN)
+    range_scheduler = RangeScheduler(KEYS_PER_TURN)
     call = FakeReadCall(soon(seconds), is_cancelled=is_cancelled)
     read = range_scheduler.read(store_of(50).range(b"", COUNT_ALL), call)
     assert await error_codes(read) == (kv.KV_DEADLINE, kv.KV_EXECUTED_NO)
@@ -180,7 +179,7 @@ async def test_large_replies_are_spread_over_turns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     """Start calls that could all finish together. Each one uses up a turn."""
-    monkeypatch.setattr("kvstore.engine.cluster.node.large_replies.BYTES_PER_TURN", 20_000)
+    monkeypatch.setattr("kvstore.engine.cluster.node.turns.BYTES_PER_TURN", 20_000)
     loop, key_range = asyncio.get_running_loop(), range_op(single(b"k"))
     async with serving(tmp_path, scan_step=KEYS_PER_TURN) as node:
         leased = changes.txn(*(changes.put_op(b"%d" % i, lease=1) for i in range(KEYS_PER_TURN)))
