@@ -1,0 +1,52 @@
+"""Write the table of public names that `rpcgen_py.lazy_names` imports on first use.
+
+    python generate_names.py [ROOT]
+
+writes below ROOT (default: the project). A test passes another ROOT, and compares the tables. This
+script only parses the packages, since importing them needs a current table.
+"""
+
+import ast
+import sys
+from pathlib import Path
+
+PROJECT = Path(__file__).resolve().parent.parent
+PACKAGES = ("ipc_suite", "kvstore", "rpcgen_py")
+TARGET = Path("rpcgen_py", "_generated", "public_names.py")
+
+HEADER = '''\
+# Generated from the imports under `if TYPE_CHECKING`: change those, then run `make generate`.
+"""For each module that calls `export_lazily`, its public names and the module that has each."""
+
+PUBLIC_NAMES = {'''
+
+
+def find_exports(source: str) -> dict[str, str]:
+    """Return the module of each name that `source` imports under `if TYPE_CHECKING`."""
+    return {
+        alias.name: statement.module
+        for block in ast.parse(source).body
+        if isinstance(block, ast.If) and ast.unparse(block.test) == "TYPE_CHECKING"
+        for statement in block.body
+        for alias in statement.names
+    }
+
+
+def main() -> None:
+    """Write the table."""
+    lines = [HEADER]
+    for path in sorted(path for name in PACKAGES for path in (PROJECT / name).rglob("*.py")):
+        source = path.read_text(encoding="utf-8")
+        if "\nexport_lazily(" in source:
+            exporter = ".".join(path.relative_to(PROJECT).with_suffix("").parts)
+            exports = sorted(find_exports(source).items())
+            lines.append(f'    "{exporter.removesuffix(".__init__")}": {{')
+            lines += [f'        "{name}": "{module}",' for name, module in exports]
+            lines.append("    },")
+    target = (Path(sys.argv[1]) if len(sys.argv) > 1 else PROJECT) / TARGET
+    target.parent.mkdir(parents=True, exist_ok=True)
+    target.write_text("\n".join([*lines, "}", ""]))
+
+
+if __name__ == "__main__":
+    main()
