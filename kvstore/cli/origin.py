@@ -26,8 +26,7 @@ REVISION_MARGIN: Final = 1_000_000
 def read_cluster_policy(store: LowLevelStore, options: argparse.Namespace) -> str | bool:
     """Return the policy's text, False if there is no policy, or True if it is hidden from you."""
     with suppress(PermissionDeniedError):  # only a policy denies the status
-        properties = {item.name: item.value for item in store.run(reads.status()).status.properties}
-        if properties.get("policy_revision", "0") == "0":
+        if store.run(reads.status()).properties.get("policy_revision", "0") == "0":
             return False
     with suppress(PermissionDeniedError), open_admin_as_user(options) as node:
         if node.whoami().is_operator:  # ask first, since a node logs each denied call

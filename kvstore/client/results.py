@@ -158,3 +158,8 @@ class StatusReply(NamedTuple):
 
     header: kv.kv_reply_header
     status: kv.kv_status_ok
+
+    @property
+    def properties(self) -> dict[str, str]:
+        """The status's properties by name, in a new dictionary."""
+        return {entry.name: entry.value for entry in self.status.properties}

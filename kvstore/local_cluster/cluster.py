@@ -306,13 +306,13 @@ def _await_leader(
         call_timeout = max(1.0, min(duration / 10, (timeout - duration) / len(nodes)))
         states = node_states(nodes, timeout=call_timeout, key_file=options.key_file)
         leader = _agreed_leader(states)
-        urls = [_status_page_url(state.reply) for state in states if state.reply is not None]
+        urls = [state.reply.properties.get(STATUS_PAGE, "") for state in states if state.reply]
         if leader is not None and all(urls):  # a starting node reports its status page last
             duration = time.monotonic() - start_time
             ready = f"{len(nodes)} nodes are" if len(nodes) > 1 else "1 node is"
             leader_id = leader.status.leader.id
             report(f"{ready} ready after {duration:.1f} s; node {leader_id} is the leader")
-            report(f"status page: {_status_page_url(leader)}")
+            report(f"status page: {leader.properties[STATUS_PAGE]}")
             endpoints = ",".join(url.removeprefix("http://").rstrip("/") for url in urls)
             tls = nodes[0].tls("client")
             files = f" --cacert={tls.ca} --cert={tls.cert} --key={tls.key}" if tls else ""
@@ -365,7 +365,7 @@ def _explain_delay(states: Sequence[NodeState]) -> tuple[list[LocalNode], str]:
         if state.reply is None:
             is_named = state.error.startswith(f"{name} ")
             reasons[state.node] = state.error if is_named else f"{name} ({state.error})"
-        elif not _status_page_url(state.reply):
+        elif not state.reply.properties.get(STATUS_PAGE):
             reasons[state.node] = f"{name} is still starting"
     if reasons:
         return list(reasons), "; ".join(reasons.values())
@@ -394,11 +394,6 @@ def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], Non
         else:
             reason = f"see {nodes[0].log}"
         report(f"not registered with rpcbind: {reason}; C programs must name the port")
-
-
-def _status_page_url(reply: StatusReply) -> str:
-    """Return the URL of a node's status page, "" if it has none yet."""
-    return next((entry.value for entry in reply.status.properties if entry.name == STATUS_PAGE), "")
 
 
 def _agreed_leader(states: Sequence[NodeState]) -> StatusReply | None:
