@@ -2,7 +2,8 @@
 
 All processes are pinned to one core, because waking up another core may take longer than a call.
 Each turn gets every key once, in a loop that does nothing else. For comparison, a dict is read with
-`dict.get`, so that this is a function call, too.
+`dict.get`, so that this is a function call, too. A miss reads a new key each time, because
+the node would cache a key that is read twice.
 
 redis, memcached and their Python clients take part if they are installed.
 """
@@ -19,6 +20,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
@@ -130,13 +132,15 @@ CORE = (os.cpu_count() or 1) - 1
 PIN_COMMAND = ("taskset", "-c", str(CORE))
 KEYS = hot.keys(100)
 ITEMS = {key: hot.value(key) for key in KEYS}
+COLD_KEYS = hot.keys(20_000, "cold")
 # The ways to get a key. The memo has the client's own copies of hot keys, so a hit only checks that
 # they are current. Each hit reads the boot clock, to check that the node's lease is still valid.
 DICT = "dict.get"
 CLOCK = "the boot clock alone"
 MEMO = "a hit, with the memo"
 NO_MEMO = "a hit, without the memo"
-RPC = "our RPC over a Unix socket"
+MISS = "a miss"
+RPC = "our RPC over a Unix socket, cache off"
 PYLIBMC = "pylibmc over a Unix socket"
 REDIS_PY = "redis-py over a Unix socket"
 RESP = "redis by a bare Unix socket"
@@ -148,8 +152,13 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], Figures]:
     with tempfile.TemporaryDirectory() as sockets, ExitStack() as stack:
         stack.enter_context(_pin_process())
         turns: dict[str, Callable[[], None]] = {DICT: _read_dict, CLOCK: _read_clock}
-        stores = _open_stores(stack, directory, Path(sockets))
+        address = f"unix://{sockets}/kvd"
+        options = [f"--listen={address}"]
+        stack.enter_context(Cluster(directory, nodes=1, pin=str(CORE), options=options))
+        cold_store = _open_cold_store(stack, address)
+        stores = _open_stores(stack, address)
         turns |= {name: _create_store_turn(name, store) for name, store in stores.items()}
+        stores[MISS], turns[MISS] = cold_store, _create_miss_turn(cold_store)
         gets, skipped = _start_peers(stack, Path(sockets))
         turns |= {name: _create_peer_turn(name, get) for name, get in gets.items()}
         old_fallbacks = {name: _fallbacks(store) for name, store in stores.items()}
@@ -167,7 +176,7 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], Figures]:
         for name, way in (("again", MEMO), ("first", NO_MEMO), ("redis", REDIS_PY))
         if way in timings
     }
-    for read, own_way in (("again", MEMO), ("first", NO_MEMO), ("call", RPC)):
+    for read, own_way in (("again", MEMO), ("first", NO_MEMO), ("miss", MISS), ("call", RPC)):
         figures[f"us.{read}"] = timings[own_way].median * 1e6
         for peer, other_way in (("redis", REDIS_PY), ("memcached", PYLIBMC)):
             if other_way in timings:
@@ -175,11 +184,20 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], Figures]:
     return rows, figures
 
 
-def _open_stores(stack: ExitStack, directory: Path, sockets: Path) -> dict[str, Store]:
-    """Start a node. Return three stores that read it in different ways."""
-    address = f"unix://{sockets / 'kvd'}"
-    options = [f"--listen={address}"]
-    stack.enter_context(Cluster(directory, nodes=1, pin=str(CORE), options=options))
+def _open_cold_store(stack: ExitStack, address: str) -> CachedStore:
+    """Put the cold keys. Return a store that has opened the node's segment."""
+    store = stack.enter_context(kvstore.connect(address, local_cache=True))
+    for start in range(0, len(COLD_KEYS), 100):
+        transaction = store.txn()
+        for key in COLD_KEYS[start : start + 100]:
+            transaction.then.put(key, hot.value(key))
+        transaction.commit()
+    hot.warm(store, [b"absent"])
+    return store
+
+
+def _open_stores(stack: ExitStack, address: str) -> dict[str, Store]:
+    """Put the hot keys. Return three stores that read them in different ways."""
     with_memo, without_memo = (
         stack.enter_context(kvstore.connect(address, local_cache=True)) for _ in range(2)
     )
@@ -250,6 +268,19 @@ def _create_store_turn(name: str, store: Store) -> Callable[[], None]:
     return turn
 
 
+def _create_miss_turn(store: CachedStore) -> Callable[[], None]:
+    get, cache, cold_keys = store.get, store.cache, cycle(COLD_KEYS)
+
+    def turn() -> None:
+        old_fallbacks = cache.fallbacks
+        for key in islice(cold_keys, len(KEYS)):
+            get(key)
+        if cache.fallbacks - old_fallbacks != len(KEYS) or not cache.is_alive:
+            raise RuntimeError(f"{MISS}: not every get missed a live segment: {cache.reason}")
+
+    return turn
+
+
 def _create_peer_turn(name: str, get: Get) -> Callable[[], None]:
     def turn() -> None:
         for key in KEYS:
@@ -269,7 +300,7 @@ def _row(name: str, timing: Timing, timings: dict[str, Timing], fallbacks: dict[
     cells = {"ns": f"{timing.median * 1e9:,.0f}"}
     for own_way in (MEMO, NO_MEMO):
         cells[f"÷ {own_way}"] = f"{timings[own_way].times_faster_than(timing):.2f}"
-    if name in (MEMO, NO_MEMO):
+    if name in (MEMO, NO_MEMO, MISS):
         cells["asked of the node"] = str(fallbacks[name])
     return Row(name, cells)
 

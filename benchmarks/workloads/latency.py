@@ -12,6 +12,7 @@ import tempfile
 import time
 from itertools import product
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks.peers import find_versions, require_module, require_programs
 from benchmarks.report import Figures, Row, Section
@@ -21,21 +22,33 @@ from benchmarks.workloads.run import Client, build_go_client, find_go_client_ver
 
 KEYS = 1_000_000
 FEW_KEYS = 2000
-RATE = 500
-"""Gets a second, beside as many puts."""
-SECONDS = 40
-"""For each client. Together they last into kvd's first audit, which hashes all keys."""
 SETTLE_SECONDS = 5
 """Time after the restart in which followers finish loading their keys."""
 TIMEOUT = 900.0
 QUANTILES = {"p50": 500, "p99": 990, "p999": 999}
 """The names of the figures, and their thousandths."""
 
+
+class Load(NamedTuple):
+    """`rate` gets a second beside as many puts, which each client makes for `seconds`."""
+
+    rate: int
+    seconds: int
+    quantiles: tuple[str, ...]
+
+
+HEAVY = Load(500, 40, ("p50", "p99", "p999"))
+"""Saturates two cores. Both clients together last into kvd's first audit, which hashes all keys."""
+LIGHT = Load(100, 12, ("p50", "p99"))
+"""Does not saturate the cores. It has too few gets for a p99.9."""
+LOADS = HEAVY, LIGHT
+
 NOTE = f"""\
 Each side has three nodes, and values of 256 bytes. After a restart of all nodes, a client makes
-{RATE} linearizable gets and {RATE} puts a second to random keys, for {SECONDS} s. It starts each
-call on time, even if earlier ones have not ended. The clients are those of the everyday workloads.
-The ratio is our time divided by etcd's, so lower is better."""
+{HEAVY.rate} linearizable gets and {HEAVY.rate} puts a second to random keys for {HEAVY.seconds} s,
+which saturates two cores, and later {LIGHT.rate} of each for {LIGHT.seconds} s. It starts each call
+on time, even if earlier ones have not ended. The clients are those of the everyday workloads. The
+ratio is our time divided by etcd's, so lower is better."""
 
 
 def run(*, quick: bool) -> Section:
@@ -52,21 +65,24 @@ def run(*, quick: bool) -> Section:
             theirs = _measure("etcd", etcd, clients, keys, quick=quick)
     rows: list[Row] = []
     figures: Figures = {}
-    for language, (name, thousandths) in product(clients, QUANTILES.items()):
-        our_time, etcd_time = ours[language][thousandths - 1], theirs[language][thousandths - 1]
-        ratio = our_time / etcd_time
-        cells = {"kvd, ms": f"{our_time:.1f}", "etcd, ms": f"{etcd_time:.1f}"}
-        row = f"{language.title()}, p{thousandths / 10:g}"
-        rows.append(Row(row, cells | {"ratio": f"{ratio:.2f}"}))
-        figures |= {f"{language}.{name}": ratio, f"{language}-ms.{name}": our_time}
+    for load, language in ours:
+        for name in load.quantiles:
+            thousandths = QUANTILES[name]
+            our_time, etcd_time = (side[load, language][thousandths - 1] for side in (ours, theirs))
+            ratio = our_time / etcd_time
+            cells = {"kvd, ms": f"{our_time:.1f}", "etcd, ms": f"{etcd_time:.1f}"}
+            row = f"{language.title()}, {load.rate} gets/s, p{thousandths / 10:g}"
+            rows.append(Row(row, cells | {"ratio": f"{ratio:.2f}"}))
+            figures[f"{language}.{load.rate}.{name}"] = ratio
+            figures[f"{language}-ms.{load.rate}.{name}"] = our_time
     peers = find_versions("etcd", "aetcd", "grpcio") | {"clientv3": find_go_client_version()}
     return Section(f"Latency of gets during puts, with {keys:,} keys", rows, figures, peers, NOTE)
 
 
 def _measure(
     name: str, server: Cluster | Etcd, clients: dict[str, Client], keys: int, *, quick: bool
-) -> dict[str, list[float]]:
-    """Return the 999 quantiles of the gets' latencies for each client, in milliseconds."""
+) -> dict[tuple[Load, str], list[float]]:
+    """Return the 999 quantiles of the gets' latencies for each load and client, in milliseconds."""
 
     def run_client(client: Client, *arguments: object) -> str:
         command = [*client(name, server), *map(str, arguments)]
@@ -76,8 +92,8 @@ def _measure(
     server.restart()
     time.sleep(0 if quick else SETTLE_SECONDS)
     quantiles = {}
-    for language, client in clients.items():
-        output = run_client(client, "latency", keys, RATE, 1 if quick else SECONDS)
+    for load, (language, client) in product(LOADS, clients.items()):
+        output = run_client(client, "latency", keys, load.rate, 1 if quick else load.seconds)
         latencies = map(float, output.split())
-        quantiles[language] = statistics.quantiles(latencies, n=1000, method="inclusive")
+        quantiles[load, language] = statistics.quantiles(latencies, n=1000, method="inclusive")
     return quantiles
