@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from kvstore._generated import kv
 from kvstore.client.admin import Admin
-from kvstore.engine.cluster.peers.cluster_key import read_key
+from kvstore.cluster_key import read_key
 from kvstore.local_cluster import cluster
 from kvstore.local_cluster.directory import ClusterDirectory, LocalNode
 from kvstore.service.status import STATUS_PAGE

@@ -18,7 +18,7 @@ from kvstore.client import reads
 from kvstore.client.admin import prove_cluster_key
 from kvstore.client.connect import parse_store_arguments
 from kvstore.client.sync_driver import FlowDriver
-from kvstore.engine.cluster.peers.cluster_key import ClusterKeyError, default_key_file, read_key
+from kvstore.cluster_key import ClusterKeyError, default_key_file, read_key
 from kvstore.errors import KvError
 from kvstore.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.local_cluster.directory import ClusterError, ClusterMismatchError, create_certificates

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from kvstore._generated import kv
-from kvstore.engine.cluster.peers.addresses import is_loopback
+from kvstore.addresses import is_loopback
 from kvstore.engine.errors import NodeError
 from kvstore.mvcc.command_results import RequestError
 from kvstore.service.accounts import TooManyLoginsError

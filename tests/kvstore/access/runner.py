@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.client.admin import prove_cluster_key
-from kvstore.engine.cluster.peers.cluster_key import make_key
+from kvstore.cluster_key import make_key
 from kvstore.service.accounts import hash_password
 from rpcgen_py.runtime.transport.client import connect
 from tests.kvstore.access.clients import TIMEOUT, Answer, ApiClient, OpenWatch, RpcClient

@@ -20,7 +20,7 @@ import pytest
 import kvstore
 from kvstore._generated import raft
 from kvstore.cli.exit_codes import ExitCode
-from kvstore.engine.cluster.peers.cluster_key import make_key
+from kvstore.cluster_key import make_key
 from kvstore.errors import CompactedError, FutureRevisionError
 from kvstore.mvcc.log_commands import replace_policy
 from kvstore.mvcc.snapshot_reader import MalformedSnapshotError

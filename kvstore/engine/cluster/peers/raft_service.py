@@ -7,7 +7,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore._generated import raft
-from kvstore.engine.cluster.peers.addresses import is_loopback
+from kvstore.addresses import is_loopback
 from kvstore.engine.cluster.peers.handshake import KEY_MISMATCH, HandshakeResult, Responder
 from kvstore.engine.cluster.peers.peers import member_update_change
 from kvstore.engine.cluster.replica.interfaces import HashedRange

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvstore._generated import raft
-from kvstore.engine.cluster.peers.addresses import parse_peers
+from kvstore.addresses import parse_peers
 from kvstore.engine.cluster.peers.connection import PeerCredentials
 from kvstore.engine.cluster.peers.discovery import (
     AbortStart,

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from kvstore._generated import raft
-from kvstore.engine.cluster.peers.cluster_key import (
+from kvstore.cluster_key import (
     ClusterKeyError,
     default_key_file,
     make_key,
@@ -251,7 +251,7 @@ def test_hmacs_match_specification() -> None:
 
 
 CREATE_KEY = (
-    "import sys,pathlib,time\nfrom kvstore.engine.cluster.peers.cluster_key import make_key\n"
+    "import sys,pathlib,time\nfrom kvstore.cluster_key import make_key\n"
     "time.sleep(max(0, float(sys.argv[2]) - time.time()))\n"
     "print(make_key(pathlib.Path(sys.argv[1])).hex())"
 )

@@ -1,4 +1,4 @@
-"""Validation of member addresses from command-line options and operators."""
+"""The addresses of nodes: how they are written, and which of them other hosts can reach."""
 
 from __future__ import annotations
 
@@ -6,7 +6,12 @@ import ipaddress
 from functools import lru_cache
 
 from kvstore._generated import kv
-from rpcgen_py import parse_address
+from rpcgen_py import Address, parse_address
+
+
+def format_address(address: Address) -> str:
+    """Format a TCP address as `HOST:PORT`. Leave a Unix socket's address unchanged."""
+    return str(address).removeprefix("tcp://")
 
 
 def member_address(text: str) -> str:
@@ -22,7 +27,7 @@ def member_address(text: str) -> str:
         raise ValueError(
             f"{text!r}: other hosts cannot connect to this address; name an address of this host"
         )
-    return str(address).removeprefix("tcp://")
+    return format_address(address)
 
 
 def is_unspecified(host: str) -> bool:
@@ -59,7 +64,7 @@ def parse_peers(text: str) -> dict[str, int]:
         address = parse_address(location)
         if address.transport != "tcp" or not (address.host and address.port):
             raise ValueError(f"{peer[:80]!r} is not HOST:PORT or ID@HOST:PORT")
-        host_port = str(address).removeprefix("tcp://")
+        host_port = format_address(address)
         if host_port in node_ids:
             raise ValueError(f"{host_port} is listed twice; each member needs its own address")
         node_ids[host_port] = int(node_id or 0)
