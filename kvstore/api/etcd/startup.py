@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from kvstore.api.etcd.callers import ApiAccess
     from kvstore.api.http.messages import HttpResponse
     from kvstore.api.http.requests import HttpRequest
-    from kvstore.service.health import Health
+    from kvstore.service.health import ProcessHealth
 
 MAX_HELD_CALLS: Final = 512
 """Maximum number of calls that wait. They must leave memory for health checks."""
@@ -29,7 +29,7 @@ HOLD_TIMEOUT: Final = 30.0
 class StartupGate:
     """Holds calls until `open` or `close` is called."""
 
-    def __init__(self, health: Health) -> None:
+    def __init__(self, health: ProcessHealth) -> None:
         self._health = health
         self._access: ApiAccess | None = None
         self._released = asyncio.get_running_loop().create_future()

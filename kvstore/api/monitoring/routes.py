@@ -11,13 +11,13 @@ if TYPE_CHECKING:
 
     from kvstore.api.http.messages import HttpResponse
     from kvstore.api.http.requests import Handler, HttpRequest
-    from kvstore.service.health import Health, HealthStatus
+    from kvstore.service.health import ProcessHealth
 
 
 class HttpPages:
     """The handler of all requests: health checks, and `pages`, which maps paths to handlers."""
 
-    def __init__(self, health: Health, pages: Mapping[str, Handler]) -> None:
+    def __init__(self, health: ProcessHealth, pages: Mapping[str, Handler]) -> None:
         self.api: Handler | None = None
         """The handler for all requests that are not GET or HEAD, or None if the data is in etcd."""
         self._health = health
@@ -39,11 +39,11 @@ class HttpPages:
         return await page(request)
 
     async def _live(self, _: HttpRequest) -> HttpResponse:
-        return _status_response(self._health.check_liveness())
+        return _check_response(self._health.liveness_problem())
 
     async def _ready(self, _: HttpRequest) -> HttpResponse:
-        return _status_response(self._health.check_readiness())
+        return _check_response(self._health.readiness_problem())
 
 
-def _status_response(status: HealthStatus) -> HttpResponse:
-    return text_response(200 if status.is_healthy else 503, status.reason)
+def _check_response(problem: str) -> HttpResponse:
+    return text_response(503, problem) if problem else text_response(200, "ok")

@@ -27,7 +27,7 @@ WARNING_SHARE: Final = 0.8
 """The share of its quota from which etcd counts as nearly full."""
 
 
-class EtcdHealth:
+class EtcdMonitor:
     """The newest numbers of the member in use. `size` is in bytes, and `warning` is about that."""
 
     def __init__(self, client: EtcdClient) -> None:

@@ -20,7 +20,7 @@ from kvstore.mvcc.command_results import RequestError
 if TYPE_CHECKING:
     from kvstore.api.http.requests import HttpRequest
     from kvstore.engine.interface import Engine
-    from kvstore.service.health import Health
+    from kvstore.service.health import ProcessHealth
     from kvstore.service.kv_service import KvService
 
 CACHE_SECONDS: Final = 0.9
@@ -30,7 +30,7 @@ CACHE_SECONDS: Final = 0.9
 class StatusPages:
     """The status page and its data. Both are available as soon as the process starts."""
 
-    def __init__(self, health: Health) -> None:
+    def __init__(self, health: ProcessHealth) -> None:
         self._health = health
         self._page = _read_page()  # now, because no descriptor may be free later
         self._overview: Overview | None = None
@@ -50,14 +50,9 @@ class StatusPages:
 
     async def data(self, request: HttpRequest) -> HttpResponse:
         """Return the statistics, and the names of keys if the viewer may see them."""
-        health, overview, hot_keys = self._health, self._overview, self._hot_keys
-        if (
-            health.not_serving_reason
-            or not health.check_liveness().is_healthy
-            or overview is None
-            or hot_keys is None
-        ):
-            return _json(not_serving(health.check_readiness().reason))
+        problem, overview, hot_keys = self._health.serving_problem(), self._overview, self._hot_keys
+        if problem or overview is None or hot_keys is None:
+            return _json(not_serving(problem))
         try:
             async with self._update_lock:
                 if monotonic() - self._updated_at > CACHE_SECONDS:

@@ -10,7 +10,7 @@ from kvstore.engine.errors import (
     no_quorum_error,
     not_leader_error,
 )
-from kvstore.engine.results import MemberView, NodeHealth
+from kvstore.engine.results import MemberView, StorageHealth
 from kvstore.mvcc.members import members_of
 from kvstore.raft.state import NOBODY
 
@@ -49,7 +49,7 @@ class ClusterView:
         self._replica = replica
         self._leader = NOBODY
         self._leader_since = self._clock.now()
-        self.health: dict[int, NodeHealth] = {}
+        self.health: dict[int, StorageHealth] = {}
         """The health of the members that have responded to this leader's last health check."""
         self.stall_reason = ""
         """The disk problem that has kept this node behind the others for some seconds, or ""."""
@@ -131,7 +131,7 @@ class ClusterView:
                 match_index=match_indices.get(node_id, 0),
                 problem="" if node_id == self._node_id else self._network.problem(node_id),
                 is_rejected=node_id != self._node_id and self._network.is_rejected(node_id),
-                health=self.health.get(node_id, NodeHealth.UNKNOWN),
+                health=self.health.get(node_id, StorageHealth.UNKNOWN),
             )
             for node_id in sorted(members_of(state))
         )
@@ -150,7 +150,7 @@ class ClusterView:
         """Return True if a majority was active within the last election timeout."""
         return self._is_majority(lambda node_id: self.is_reachable(node_id, now))
 
-    def is_majority_healthier(self, health: NodeHealth) -> bool:
+    def is_majority_healthier(self, health: StorageHealth) -> bool:
         """Return True if a majority of the voters is known to be in better health than `health`.
 
         This node does not count: `health` is its own, and its last report may be out of date.
@@ -158,7 +158,8 @@ class ClusterView:
         # The healthiest node has the lowest value, and an unknown one the highest.
         return self._is_majority(
             lambda node_id: (
-                node_id != self._node_id and self.health.get(node_id, NodeHealth.UNKNOWN) < health
+                node_id != self._node_id
+                and self.health.get(node_id, StorageHealth.UNKNOWN) < health
             )
         )
 

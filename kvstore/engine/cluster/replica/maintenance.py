@@ -20,7 +20,7 @@ from kvstore.engine.cluster.replica.compaction import Compactor
 from kvstore.engine.cluster.replica.corruption import ContentHasher, CorruptionMonitor, HashResult
 from kvstore.engine.cluster.replica.interfaces import NO_CONTENT, HashedRange
 from kvstore.engine.cluster.replica.membership import transfer_candidates
-from kvstore.engine.results import NodeHealth
+from kvstore.engine.results import StorageHealth
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.log_commands import cluster_command
 from kvstore.mvcc.members import members_of
@@ -113,7 +113,7 @@ class Maintenance:
         self._applied_index = 0
         self._progressed_at = clock.now()
         """The last time at which this node applied an entry, or had none to apply."""
-        self._health = NodeHealth.GOOD
+        self._health = StorageHealth.GOOD
         self._update_health()
 
     # ------------------------------------------------------------------ any node
@@ -161,8 +161,8 @@ class Maintenance:
         if health is self._health:
             return
         self._health = health
-        self._replica.raft.set_elections_deferred(health is not NodeHealth.GOOD)
-        if health is NodeHealth.GOOD:
+        self._replica.raft.set_elections_deferred(health is not StorageHealth.GOOD)
+        if health is StorageHealth.GOOD:
             log.info("this node can lead again")
         elif not self._replica.is_only_voter:
             log.warning("this node should not lead now: %s", slow_disk or no_space)
@@ -354,10 +354,10 @@ class Maintenance:
             self._pending_kinds.discard(kind)
 
 
-def _health_of(slow_disk: str, no_space: str, *, is_disk_hung: bool) -> NodeHealth:
+def _health_of(slow_disk: str, no_space: str, *, is_disk_hung: bool) -> StorageHealth:
     if slow_disk:
-        return NodeHealth.HUNG_DISK if is_disk_hung else NodeHealth.SLOW_DISK
-    return NodeHealth.NO_SPACE if no_space else NodeHealth.GOOD
+        return StorageHealth.HUNG_DISK if is_disk_hung else StorageHealth.SLOW_DISK
+    return StorageHealth.NO_SPACE if no_space else StorageHealth.GOOD
 
 
 class AlarmKeeper:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import kv, raft
 from kvstore.engine.errors import NodeError
-from kvstore.engine.results import NodeHealth
+from kvstore.engine.results import StorageHealth
 from kvstore.mvcc.members import members_of, snapshot_members
 
 if TYPE_CHECKING:
@@ -217,7 +217,7 @@ def transfer_candidates(members: Iterable[MemberView], leader: int) -> list[Memb
     candidates = [
         member for member in members if member.voter and member.reachable and member.id != leader
     ]
-    best = min((member.health for member in candidates), default=NodeHealth.GOOD)
+    best = min((member.health for member in candidates), default=StorageHealth.GOOD)
     return sorted(
         (member for member in candidates if member.health is best),
         key=lambda member: (-member.match_index, member.id),

@@ -6,7 +6,7 @@ from typing import Any
 
 from kvstore.api.etcd.callers import ApiAccess
 from kvstore.api.etcd.startup import StartupGate
-from kvstore.service.health import Health
+from kvstore.service.health import ProcessHealth
 from kvstore.service.kv_service import KvService
 from tests.kvstore.api.http.client import LoopbackServer
 
@@ -17,6 +17,6 @@ def access_to(service: KvService) -> ApiAccess:
 
 def serving_api(service: KvService, **limits: Any) -> LoopbackServer:
     """Return a server to use with `async with`."""
-    gate = StartupGate(Health())
+    gate = StartupGate(ProcessHealth())
     gate.open(access_to(service))
     return LoopbackServer(gate.handle_request, **{"max_queued": 1000} | limits)

@@ -25,7 +25,7 @@ from kvstore.api.etcd.startup import StartupGate
 from kvstore.api.etcd.translation import ApiError
 from kvstore.api.http.requests import HttpRequest
 from kvstore.engine.errors import NodeError
-from kvstore.service.health import Health, RefusingNode
+from kvstore.service.health import ProcessHealth, RefusingNode
 from kvstore.service.kv_service import KvService
 from kvstore.service.requests import reply_header
 from rpcgen_py.runtime.context import Identity, Peer
@@ -100,7 +100,7 @@ async def test_starting_node_answers_once_it_serves(tmp_path: Path) -> None:
 
 async def test_held_calls_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(startup, "MAX_HELD_CALLS", 1)
-    gate = StartupGate(Health())
+    gate = StartupGate(ProcessHealth())
 
     def check(client: Http2Client) -> int:
         return client.request(

@@ -12,7 +12,7 @@ from kvstore.api.http.messages import HttpResponse
 from kvstore.api.http.requests import HttpRequest
 from kvstore.api.monitoring.prometheus import NodeMetrics
 from kvstore.api.monitoring.routes import HttpPages
-from kvstore.service.health import Health
+from kvstore.service.health import ProcessHealth
 from kvstore.service.kv_service import KvService
 from tests.kvstore.api.http.client import exchange, serving
 from tests.kvstore.service.calls import header
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.core
 
 
 @asynccontextmanager
-async def endpoint(health: Health, text: bytes = b"") -> AsyncIterator[int]:
+async def endpoint(health: ProcessHealth, text: bytes = b"") -> AsyncIterator[int]:
     async def metrics(_: HttpRequest) -> HttpResponse:
         return HttpResponse("text/plain", text)
 
@@ -36,7 +36,7 @@ async def get(port: int, path: str) -> tuple[int, str]:
 
 
 async def test_livez_and_readyz_differ() -> None:
-    health = Health()
+    health = ProcessHealth()
     node = FakeNode()
     async with endpoint(health) as port:
         health.set_waiting("waiting for node 2")
@@ -64,7 +64,7 @@ async def test_metrics_have_the_prometheus_format() -> None:
     service = KvService(node)
     await call_service(service, "KV_GET")
     await call_service(service, "KV_GET", head=header(cluster_id=1))
-    async with endpoint(Health(), await NodeMetrics(node, service).text()) as port:
+    async with endpoint(ProcessHealth(), await NodeMetrics(node, service).text()) as port:
         status, text = await get(port, "/metrics")
     assert status == 200
     samples = {

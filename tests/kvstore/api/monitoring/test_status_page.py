@@ -27,7 +27,7 @@ from kvstore.engine.errors import no_quorum_error
 from kvstore.engine.results import MemberView
 from kvstore.mvcc.command_results import PutDone
 from kvstore.service import recent_changes
-from kvstore.service.health import Health
+from kvstore.service.health import ProcessHealth
 from kvstore.service.kv_service import KvService
 from kvstore.service.policy import Operation, Policy, Rule
 from rpcgen_py.runtime.address import parse_address
@@ -55,7 +55,7 @@ async def serving(
     node: FakeNode | None, policy: Policy | None = None, tls: TlsContexts | None = None
 ) -> AsyncIterator[int]:
     """Serve a node's status pages. If `node` is None, act as a node that is still starting."""
-    health = Health()
+    health = ProcessHealth()
     pages = StatusPages(health)
     if node is not None:
         health.set_serving(node)

@@ -17,7 +17,7 @@ from kvstore.engine.errors import NodeError
 from kvstore.engine.etcd import EtcdOptions
 from kvstore.engine.etcd.client import EtcdClient
 from kvstore.engine.etcd.engine import EtcdEngine
-from kvstore.engine.etcd.health import EtcdHealth
+from kvstore.engine.etcd.health import EtcdMonitor
 from tests.kvstore.api.etcd.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import kvctl, within
@@ -130,6 +130,6 @@ async def test_warning_comes_before_alarm(
 
 
 async def test_missing_metrics_are_reported() -> None:
-    health = EtcdHealth(EtcdClient(EtcdOptions(endpoints=(f"127.0.0.1:{free_ports(1)[0]}",))))
+    health = EtcdMonitor(EtcdClient(EtcdOptions(endpoints=(f"127.0.0.1:{free_ports(1)[0]}",))))
     await health.read_metrics()
     assert health.warning.startswith("cannot tell how full etcd is")
