@@ -17,7 +17,6 @@ from kvstore.api.etcd.watches import watch
 from kvstore.api.http.messages import MAX_BODY, HttpError
 from kvstore.service import procedures
 from kvstore.service.accounts import TooManyLoginsError
-from kvstore.service.health import RefusingNode
 from kvstore.service.in_process_calls import HEADER
 from kvstore.service.policy import log_denial
 from kvstore.service.requests import reply_header
@@ -94,8 +93,7 @@ async def check_health(
     """Answer gRPC's health check. As in etcd, a node without a leader also counts as serving."""
     if request.service:
         raise ApiError(GrpcCode.NOT_FOUND, "unknown service")
-    is_removed = isinstance(context.service.engine, RefusingNode)
-    return pb.HealthCheckResponse(status="NOT_SERVING" if is_removed else "SERVING")
+    return pb.HealthCheckResponse(status="NOT_SERVING" if context.service.outage else "SERVING")
 
 
 async def watch_health(

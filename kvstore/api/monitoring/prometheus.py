@@ -22,7 +22,6 @@ from prometheus_client.registry import Collector
 from kvstore.limits import Limit, reached_counts
 from kvstore.memory import available_memory
 from kvstore.metrics import BOUNDS
-from kvstore.mvcc.command_results import RequestError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -67,9 +66,10 @@ class NodeMetrics(Collector):
         report = self._service.report
         for name, description, value in report.totals():
             yield CounterMetricFamily(f"kvd_{name}", description, value=value)
-        with suppress(RequestError):  # the node is starting or stopping
-            for name, description, value in report.gauges():
-                yield GaugeMetricFamily(f"kvd_{name}", description, value=value)
+        is_serving = self._service.outage is None
+        for name, description, value in report.gauges(is_serving=is_serving):
+            yield GaugeMetricFamily(f"kvd_{name}", description, value=value)
+        if is_serving:
             yield from self._log_writes()
 
     def _requests(self) -> Iterator[Metric]:

@@ -7,16 +7,14 @@ from typing import Any
 import pytest
 
 from kvstore._generated import admin, kv
-from kvstore.engine.errors import NodeError
 from kvstore.service.admin import AdminService
-from kvstore.service.health import RefusingNode
 from kvstore.service.in_process_calls import HEADER
 from kvstore.service.kv_service import KvService
 from kvstore.service.policy import Policy
 from rpcgen_py.runtime.context import Identity, Peer, ProcessCredentials
 from rpcgen_py.runtime.server_call import Call, ServerConnection
 from tests.kvstore.service.accounts import ACCOUNTS
-from tests.kvstore.service.fake_node import FakeNode
+from tests.kvstore.service.fake_node import FakeNode, outage_of
 
 pytestmark = pytest.mark.core
 
@@ -26,7 +24,9 @@ LOOPBACK = Peer("tcp", "127.0.0.1")
 async def log_in(service: KvService, peer: Peer) -> Any:
     """Return the result of a login with the right password."""
     node: Any = FakeNode()
-    method = AdminService(node, node, b"", service.recent_changes, service.log_in).ADMIN_LOGIN
+    admin_service = AdminService(outage_of(node), b"", service.recent_changes, service.log_in)
+    admin_service.serve(node, operations=node)
+    method = admin_service.ADMIN_LOGIN
     procedure, caller = admin.ADMIN_V1.ADMIN_LOGIN, Identity(0, peer)
     call = Call(ServerConnection(peer), procedure, method, bytes(4), caller, args=(), limit=0)
     return (await method(admin.admin_login_args(HEADER, "app", "secret"), call)).result
@@ -53,5 +53,4 @@ async def test_login_needs_a_private_connection(peer: Peer, is_accepted: bool) -
 async def test_starting_node_does_not_deny_a_login() -> None:
     node = FakeNode()
     assert "has no accounts" in (await log_in(KvService(node), LOOPBACK)).error.message
-    starting = RefusingNode(node.config, lambda: NodeError(kv.KV_UNAVAILABLE, "starting"))
-    assert (await log_in(KvService(starting), LOOPBACK)).code == kv.KV_UNAVAILABLE
+    assert (await log_in(KvService(outage_of(node)), LOOPBACK)).code == kv.KV_UNAVAILABLE

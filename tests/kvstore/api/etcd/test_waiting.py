@@ -25,7 +25,7 @@ from kvstore.api.etcd.startup import StartupGate
 from kvstore.api.etcd.translation import ApiError
 from kvstore.api.http.requests import HttpRequest
 from kvstore.engine.errors import NodeError
-from kvstore.service.health import ProcessHealth, RefusingNode
+from kvstore.service.health import ProcessHealth
 from kvstore.service.kv_service import KvService
 from kvstore.service.requests import reply_header
 from rpcgen_py.runtime.context import Identity, Peer
@@ -36,7 +36,7 @@ from tests.kvstore.api.etcd.nodes import ApiCluster, ApiNode, encode, metric, po
 from tests.kvstore.api.http.client import holds_nothing, serving
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
 from tests.kvstore.cluster import eventually, fetch, started, within
-from tests.kvstore.service.fake_node import FakeNode
+from tests.kvstore.service.fake_node import FakeNode, outage_of
 from tests.ports import free_ports
 
 PUT = frame(pb.PutRequest(key=b"k"))
@@ -127,8 +127,10 @@ def context_for(node: FakeNode) -> ApiRequestContext:
 
 
 async def test_removed_node_is_not_serving() -> None:
-    node = RefusingNode(FakeNode().config, lambda: NodeError(kv.KV_FAILED, "it was removed"))
-    context = ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
+    node = FakeNode()
+    context = context_for(node)
+    context.service.leave(outage_of(node, kv.KV_FAILED))
+    assert not context.service.has_leader
     response = await check_health(pb.HealthCheckRequest(), context)
     assert response.status == pb.HealthCheckResponse.NOT_SERVING
 
