@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kvstore.engine.etcd import EtcdOptions
-    from kvstore.engine.interface import Engine
+    from kvstore.engine.interface import StatusSource
     from kvstore.server.logs import StatusOutput
     from kvstore.server.options import KvdOptions
     from kvstore.server.process import Frontend
@@ -50,7 +50,7 @@ class EtcdBackend:
         """Keep `stack`, so that `start` can add its cleanup to it."""
         self._stack = stack
 
-    async def start(self, frontend: Frontend) -> Engine | None:
+    async def start(self, frontend: Frontend) -> StatusSource | None:
         """Wait for etcd, and serve. Raises `StartupError` if etcd rejects this node's user."""
         client = EtcdClient(self._etcd)
         engine = self._engine = EtcdEngine(client, self._etcd.prefix, self.config, frontend.address)

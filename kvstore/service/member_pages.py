@@ -18,7 +18,7 @@ from kvstore.service.status import STATUS_PAGE
 from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
-    from kvstore.engine.interface import Engine
+    from kvstore.engine.interface import NodeView
     from kvstore.service.forwarding import LeaderForwarder
 
 _MEMBER_TIMEOUT: Final = 0.5
@@ -34,7 +34,7 @@ _START_MS: Final = 10_000
 class MemberPages:
     """The last known addresses of the other members' status pages."""
 
-    def __init__(self, engine: Engine, forwarder: LeaderForwarder | None) -> None:
+    def __init__(self, engine: NodeView, forwarder: LeaderForwarder | None) -> None:
         self._engine = engine
         self._forwarder = forwarder
         self._pages: dict[int, str] = {}

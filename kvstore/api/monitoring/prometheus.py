@@ -19,6 +19,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
+from kvstore.engine.results import ReplicaStatus
 from kvstore.limits import Limit, reached_counts
 from kvstore.memory import available_memory
 from kvstore.metrics import BOUNDS
@@ -26,7 +27,7 @@ from kvstore.metrics import BOUNDS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from kvstore.engine.interface import Engine
+    from kvstore.engine.interface import StatusSource
     from kvstore.metrics import Histogram
     from kvstore.service.kv_service import KvService
 
@@ -39,7 +40,7 @@ class NodeMetrics(Collector):
 
     content_type: Final = CONTENT_TYPE_LATEST
 
-    def __init__(self, engine: Engine, service: KvService) -> None:
+    def __init__(self, engine: StatusSource, service: KvService) -> None:
         """Collect metrics from `engine` and `service`. Call the methods only in the event loop."""
         self._engine = engine
         self._service = service
@@ -60,7 +61,9 @@ class NodeMetrics(Collector):
         """Yield every metric with its current value."""
         yield from self._requests()
         yield self._limits()
-        yield from self._members()
+        status = self._engine.status()
+        replica = status if isinstance(status, ReplicaStatus) else None
+        yield from self._members(replica)
         with suppress(OSError):
             yield from self._memory()
         report = self._service.report
@@ -69,8 +72,12 @@ class NodeMetrics(Collector):
         is_serving = self._service.outage is None
         for name, description, value in report.gauges(is_serving=is_serving):
             yield GaugeMetricFamily(f"kvd_{name}", description, value=value)
-        if is_serving:
-            yield from self._log_writes()
+        if is_serving and replica is not None:
+            writes = HistogramMetricFamily(
+                "kvd_log_write_seconds", "Time to write to the log and sync it to the disk."
+            )
+            writes.add_metric((), _buckets(replica.log_writes), replica.log_writes.seconds)
+            yield writes
 
     def _requests(self) -> Iterator[Metric]:
         requests = self._service.requests
@@ -99,7 +106,7 @@ class NodeMetrics(Collector):
             reached.add_metric((limit.label,), reached_counts[limit])
         return reached
 
-    def _members(self) -> Iterator[Metric]:
+    def _members(self, replica: ReplicaStatus | None) -> Iterator[Metric]:
         alarms = GaugeMetricFamily(
             "kvd_alarm",
             "Raised alarms: 1 no space, 2 corrupt, 3 damaged files, 4 copy, 5 lost changes, "
@@ -123,15 +130,15 @@ class NodeMetrics(Collector):
             labels=("node",),
         )
         engine = self._engine
-        members = () if engine.storage is None else engine.members()  # etcd has its own
+        members = () if replica is None else engine.members()  # etcd has its own
         for member in members:
             reachable.add_metric((str(member.id),), member.reachable)
             voters.add_metric((str(member.id),), member.voter)
         yield reachable
         yield voters
-        if engine.is_leader and (commit_index := engine.status().commit_index) is not None:
+        if replica is not None and engine.is_leader:
             for member in members:
-                lag.add_metric((str(member.id),), max(commit_index - member.match_index, 0))
+                lag.add_metric((str(member.id),), max(replica.commit_index - member.match_index, 0))
             yield lag
 
     def _memory(self) -> Iterator[Metric]:
@@ -142,16 +149,6 @@ class NodeMetrics(Collector):
             ("reserve", "Free memory below which new data is rejected.", memory.reserve),
         ):
             yield GaugeMetricFamily(f"kvd_memory_{name}_bytes", description, value=value)
-
-    def _log_writes(self) -> Iterator[Metric]:
-        storage = self._engine.storage
-        if storage is not None:
-            disk = storage.disk_stats()
-            writes = HistogramMetricFamily(
-                "kvd_log_write_seconds", "Time to write to the log and sync it to the disk."
-            )
-            writes.add_metric((), _buckets(disk.writes), disk.writes.seconds)
-            yield writes
 
 
 def _buckets(times: Histogram) -> list[tuple[str, float]]:

@@ -19,7 +19,7 @@ from kvstore.mvcc.command_results import RequestError
 
 if TYPE_CHECKING:
     from kvstore.api.http.requests import HttpRequest
-    from kvstore.engine.interface import Engine
+    from kvstore.engine.interface import StatusSource
     from kvstore.service.health import ProcessHealth
     from kvstore.service.kv_service import KvService
 
@@ -39,10 +39,10 @@ class StatusPages:
         self._updated_at = 0.0
         self._update_lock = asyncio.Lock()
 
-    def attach_engine(self, engine: Engine, service: KvService) -> None:
+    def attach_engine(self, engine: StatusSource, service: KvService) -> None:
         """Start showing the statistics of `engine`, which is now serving."""
         self._overview = Overview(engine, service)
-        self._hot_keys = HottestKeys(engine, service)
+        self._hot_keys = HottestKeys(service)
 
     async def page(self, _: HttpRequest) -> HttpResponse:
         """Return the page, which is the same for all viewers."""

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from kvstore.engine.cluster.node.disk_manager import DiskManager, DiskWorker
 from kvstore.engine.cluster.node.log_writer import LogWriter
-from kvstore.engine.results import DiskStats
 from kvstore.hotcache.segment_lifecycle import make_segment
 from kvstore.raft.election import ELECTION_TICKS
 from kvstore.storage.directory import read_shared_memory_id, write_shared_memory_id
@@ -20,20 +19,18 @@ if TYPE_CHECKING:
     from kvstore.engine.cluster.node.recovery import Recovered
     from kvstore.engine.cluster.replica.interfaces import ChunkPort
     from kvstore.engine.cluster.replica.replica import Replica
-    from kvstore.hotcache.key_publisher import CacheStats
     from kvstore.hotcache.segment_lifecycle import SegmentKeeper
     from kvstore.storage.vfs import Vfs
 
 
 class NodeStorage:
-    """The log, the snapshots and the hot keys, with their threads. Implements `LocalStorage`."""
+    """The log and the snapshots, with their threads."""
 
     def __init__(
         self,
         config: NodeConfig,
         vfs: Vfs,
         recovered: Recovered,
-        segment: SegmentKeeper | None,
         chunks: ChunkPort,
         replica: Callable[[], Replica],
     ) -> None:
@@ -45,37 +42,11 @@ class NodeStorage:
         self.disk_manager = DiskManager(
             config, vfs, recovered, self.worker, self.writer, chunks, replica
         )
-        self.longest_log_write = self.writer.longest_write
-        self._segment = segment
 
     async def stop_threads(self) -> None:
         """Finish the pending writes."""
         await asyncio.to_thread(self.disk_manager.stop)
         await asyncio.to_thread(self.writer.stop)
-
-    def disk_stats(self) -> DiskStats:
-        """Return disk statistics."""
-        free, reserve = self.disk_manager.free_and_reserved_bytes()
-        return DiskStats(free, reserve, self.writer.times)
-
-    @property
-    def cache_segment(self) -> str:
-        """The name of the shared memory segment that caches hot keys, or "" if there is none."""
-        return "" if self._segment is None else self._segment.name
-
-    @property
-    def cache_proof(self) -> str:
-        """The digest by which readers recognize that segment."""
-        return "" if self._segment is None else self._segment.proof
-
-    def restrict_shared_keys(self, may_share: Callable[[bytes, bytes], bool]) -> None:
-        """Evict all shared keys, and from now on share only those that `may_share` allows."""
-        if self._segment is not None:
-            self._segment.restrict_shared_keys(may_share)
-
-    def cache_stats(self) -> CacheStats | None:
-        """Return the statistics of the shared memory, or None if there is none."""
-        return None if self._segment is None else self._segment.publisher.stats()
 
 
 def open_segment(config: NodeConfig, vfs: Vfs, cluster_id: int) -> SegmentKeeper | None:

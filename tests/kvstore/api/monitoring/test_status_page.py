@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.api.monitoring.routes import HttpPages
@@ -37,7 +38,7 @@ from tests.certificates import authority
 from tests.kvstore.api.http.client import LoopbackServer
 from tests.kvstore.changes import put_op
 from tests.kvstore.client.shared_keys import SharedKeys
-from tests.kvstore.service.fake_node import FakeNode, call_service
+from tests.kvstore.service.fake_node import FakeNode, call_service, fake_segment
 from tests.machine import NOBODY
 
 HOSTILE = b"<script>alert(1)</script>"
@@ -113,7 +114,7 @@ def node() -> Iterator[FakeNode]:
         for key in keys:
             shared.put(key, b"value")
         node = FakeNode()
-        node.cache_segment = shared.name
+        node.segment = fake_segment(shared.name)
         with shared.read_often(*keys):
             yield node
 
@@ -171,8 +172,7 @@ async def test_data_of_a_follower() -> None:
 
 async def test_candidate_has_one_role(monkeypatch: pytest.MonkeyPatch) -> None:
     node = FakeNode(node_id=2, leader=0)
-    status = node.status()
-    status.role = kv.KV_CANDIDATE
+    status = replace(node.status(), role=kv.KV_CANDIDATE)
     monkeypatch.setattr(node, "status", lambda: status)
     async with serving(node) as port:
         status_data = await data(port)
@@ -301,7 +301,7 @@ def test_advice_to_start_members_only_if_majority_is_stopped() -> None:
     rejecting = [peer._replace(is_rejected=True, problem="it has other data") for peer in stopped]
 
     def advice(*members: MemberView) -> str:
-        problems = overview.problems(node, members, lags={}, disk=None)
+        problems = overview.problems(node, members, lags={}, replica=None)
         messages = [*(problem.message for problem in problems), str(no_quorum_error(members))]
         return " ".join(messages).lower()
 
