@@ -11,6 +11,7 @@ from kvstore.addresses import is_loopback
 from kvstore.engine.cluster.peers.handshake import KEY_MISMATCH, HandshakeResult, Responder
 from kvstore.engine.cluster.peers.peers import member_update_change
 from kvstore.engine.cluster.replica.interfaces import HashedRange
+from kvstore.engine.interface import future_callback
 from kvstore.mvcc.command_results import RequestError
 from rpcgen_py import NO_REPLY, parse_address
 from rpcgen_py.errors import AuthError, AuthStat, RemoteSystemError
@@ -194,7 +195,7 @@ class RaftService(raft.RAFT_V1AsyncServer):
         )
         if self._snapshots is None or arg.announced.from_ != member.node:
             raise RemoteSystemError
-        self._snapshots.receive(arg, lambda progress: _complete(snapshot_progress, progress))
+        self._snapshots.receive(arg, future_callback(snapshot_progress))
         return await snapshot_progress
 
     def RAFT_HEALTH_CHECK(self, arg: raft.health_check, context: Context) -> Any:
@@ -243,10 +244,3 @@ def is_unusable_address(address: str, peer: Peer) -> bool:
         return is_loopback(parse_address(address).host)
     except ValueError:
         return True
-
-
-def _complete(
-    future: asyncio.Future[raft.snapshot_progress], progress: raft.snapshot_progress
-) -> None:
-    if not future.done():  # the server may have cancelled the call
-        future.set_result(progress)
