@@ -21,10 +21,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import raft
 from kvstore.mvcc.history import TermHistory
+from kvstore.mvcc.state_machine import StateMachine
 from kvstore.storage.directory import NO_DIRECTORY_ID
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping
 
     from kvstore._generated.raft import hello, hello_answer, hello_proof
 
@@ -219,12 +220,9 @@ class HandshakeRules:
         self.cluster_id = 0
         self.initial_members: tuple[raft.member_info, ...] = (local_info,)
         self.expected = 1
-        # Before `join_cluster`, these return defaults: `dict()` is empty, and `int()` is 0.
+        # Before `join_cluster`, there are no members, and the state is empty.
         self._get_members: Callable[[], Mapping[int, raft.member_info]] = dict
-        self._get_feature_level: Callable[[], int] = lambda: 1
-        self._get_highest_id: Callable[[], int] = int
-        self._get_cluster_ids: Callable[[], Sequence[int]] = tuple
-        self._get_history: Callable[[], TermHistory] = TermHistory
+        self._get_state: Callable[[], StateMachine] = StateMachine
         self.diverged_members: dict[int, str] = {}
         """A message for each member whose history contradicts this node's."""
         self._random_bytes = random_bytes
@@ -238,22 +236,14 @@ class HandshakeRules:
         self,
         cluster_id: int,
         members: Callable[[], Mapping[int, raft.member_info]],
-        feature_level: Callable[[], int] = lambda: 1,
-        highest_id: Callable[[], int] = int,
-        cluster_ids: Callable[[], Sequence[int]] = tuple,
-        history: Callable[[], TermHistory] = TermHistory,
+        state: Callable[[], StateMachine] = StateMachine,
     ) -> None:
-        """Join a cluster. `members` returns the cluster's members as of the applied log.
+        """Join a cluster. `members` returns its members, and `state` the applied log's state.
 
-        `feature_level` returns the feature level in effect. Nodes that do not support it are
-        rejected. `highest_id` returns the highest node id that was ever used, and `history` the
-        terms, both as of the applied log. `cluster_ids` returns the ids of this cluster and of the
-        clusters that it has replaced.
+        Nodes that do not support the state's feature level, or contradict its history, are
+        rejected.
         """
-        self._get_history = history
-        self._get_cluster_ids = cluster_ids
-        self._get_feature_level = feature_level
-        self._get_highest_id = highest_id
+        self._get_state = state
         self.cluster_id = cluster_id
         self.initial_members = ()
         self.expected = 0
@@ -271,7 +261,7 @@ class HandshakeRules:
         Ids are never reused. A node whose id is higher than all ids in the applied log may have
         joined since. So a node that is behind keeps its connections to newer members.
         """
-        return node_id <= self._get_highest_id() and node_id not in self.members
+        return node_id <= self._get_state().highest_member and node_id not in self.members
 
     def hello(self, *, has_quorum: bool = False) -> raft.hello:
         """Return this node's hello, with a new nonce.
@@ -280,7 +270,7 @@ class HandshakeRules:
         """
         info = self.local_info
         initial_members = self.initial_members
-        history = self._get_history()
+        history = self._get_state().history
         if self.cluster_id:
             members = self.members
             initial_members = tuple(members[node_id] for node_id in sorted(members))
@@ -290,7 +280,7 @@ class HandshakeRules:
             directory_id=info.directory_id,
             incarnation=self.incarnation,
             address=info.address,
-            feature_low=self._get_feature_level(),
+            feature_low=self._get_state().feature_level,
             feature_high=self.feature_high,
             initial_members=initial_members,
             expected=self.expected,
@@ -315,7 +305,7 @@ class HandshakeRules:
         caller's cluster was abandoned but one of its nodes is still running. Return False if this
         node's cluster has replaced the caller's.
         """
-        return hello.cluster_id not in {0, self.cluster_id, *self._get_cluster_ids()} and any(
+        return hello.cluster_id not in {0, self.cluster_id, *self._get_state().clusters} and any(
             info.address == self.local_info.address and info.directory_id != NO_DIRECTORY_ID
             for info in hello.initial_members
         )
@@ -326,9 +316,9 @@ class HandshakeRules:
         Each restore creates a cluster with its own id. Without a majority, both stay at the
         snapshot's last entry.
         """
-        history = self._get_history()
+        history = self._get_state().history
         return (
-            len(self._get_cluster_ids()) > 1
+            len(self._get_state().clusters) > 1
             and self.is_claimed(hello)
             and (hello.applied, hello.terms) == (history.last, history.terms)
         )
@@ -356,7 +346,7 @@ class HandshakeRules:
                 f"id {hello.node} is in use by the node at {self.local_info.address}: give each "
                 "node its own --id",
             )
-        level = self._get_feature_level()
+        level = self._get_state().feature_level
         if hello.feature_low > self.feature_high or hello.feature_high < level:
             return HandshakeResult(
                 raft.HELLO_NO_COMMON_LEVEL,
@@ -408,7 +398,7 @@ class HandshakeRules:
 
     def _check_history(self, hello: raft.hello) -> HandshakeResult:
         """Reject a member whose committed entries contradict those of this node."""
-        divergence = self._get_history().divergence(TermHistory(hello.terms, hello.applied))
+        divergence = self._get_state().history.divergence(TermHistory(hello.terms, hello.applied))
         if divergence is None:
             self.diverged_members.pop(hello.node, None)
             return ACCEPTED

@@ -29,6 +29,7 @@ from kvstore.engine.cluster.peers.discovery import (
     discover_cluster,
 )
 from kvstore.engine.cluster.peers.handshake import HandshakeRules
+from kvstore.mvcc.state_machine import StateMachine
 from kvstore.storage.directory import NO_DIRECTORY_ID
 from tests.kvstore.engine.cluster.peers.fake_replicas import PeerNode, info, rules, wait_until
 
@@ -239,7 +240,9 @@ def abort_cases() -> dict[str, tuple[HandshakeRules, dict[str, PeerStatus], str]
     first = rules(1)
     wiped_node = rules(1, directory_id=b"w" * 16)
     newer_node = HandshakeRules(info(5), incarnation=1, random_bytes=bytes, feature_high=2)
-    newer_node.join_cluster(CLUSTER, lambda: member_infos(1, 5), feature_level=lambda: 2)
+    newer_state = StateMachine()
+    newer_state.feature_level = 2
+    newer_node.join_cluster(CLUSTER, lambda: member_infos(1, 5), lambda: newer_state)
     duplicate = rules(1, directory_id=b"t" * 16)
     other_member = rules(3)
     other_member.join_cluster(78, lambda: member_infos(1, 3))

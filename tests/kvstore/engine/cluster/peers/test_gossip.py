@@ -138,7 +138,7 @@ async def test_copy_is_detected_through_other_members(three_members: ThreeMember
     await first.open()
     # There is no connection between the first node and the third.
     third.members = {node: info for node, info in third.members.items() if node != 1}
-    third.highest_id = 3
+    third.state.highest_member = 3
     third.connections.update()
     unreachable_info = structs.replace(third.rules.local_info, address="localhost:1")
     first.join(CLUSTER, first.rules.local_info, second.rules.local_info, unreachable_info)

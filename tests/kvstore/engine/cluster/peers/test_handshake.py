@@ -33,6 +33,7 @@ from kvstore.engine.cluster.peers.handshake import (
     NodeMismatchError,
     Responder,
 )
+from kvstore.mvcc.state_machine import StateMachine
 from kvstore.storage.directory import NO_DIRECTORY_ID
 from rpcgen_py.runtime.address import parse_address
 from rpcgen_py.runtime.errors import AuthError, AuthStat
@@ -364,7 +365,9 @@ def rules_of(cluster_id: int, *infos: raft.member_info) -> HandshakeRules:
     """Return the rules of the last member in `infos`. Its cluster has replaced cluster 5."""
     rules = HandshakeRules(infos[-1], 1, os.urandom)
     members = {info.node: info for info in infos}
-    rules.join_cluster(cluster_id, lambda: members, cluster_ids=lambda: (cluster_id, 5))
+    state = StateMachine()
+    state.clusters = cluster_id, 5
+    rules.join_cluster(cluster_id, lambda: members, lambda: state)
     return rules
 
 

@@ -277,12 +277,12 @@ async def test_connections_survive_replay_of_old_log(members: MemberPair, third:
     infos = first.rules.local_info, second.rules.local_info, third.rules.local_info
     for node in (first, second):
         node.members = {info.node: info for info in infos}
-        node.highest_id = 3
+        node.state.highest_member = 3
     third.join(CLUSTER, *infos)  # the members that its peers reported when it joined
     await wait_until(lambda: third.is_connected_to(1) and third.is_connected_to(2))
     # The third node's log begins with node 1 as the only member, at an old address.
     third.members = {1: structs.replace(first.rules.local_info, address="old:1")}
-    third.highest_id = 1
+    third.state.highest_member = 1
     third.connections.update()
     for node_id, node in ((1, first), (2, second)):
         assert not third.connections.problem(node_id)
@@ -292,7 +292,7 @@ async def test_connections_survive_replay_of_old_log(members: MemberPair, third:
     await first.open()
     first.join(CLUSTER, *infos)
     await wait_until(lambda: not third.connections.problem(1))  # the old address is not used
-    third.highest_id = 2  # node 2 was added, and then removed
+    third.state.highest_member = 2  # node 2 was added, and then removed
     third.connections.update()
     assert third.connections.problem(2) == "it is not a member"
 
@@ -322,7 +322,7 @@ async def test_unknown_members_are_found_through_seed(members: MemberPair, third
     """Replace all known members while the third node is down, and give it a new address."""
     first, second = members
     first.members[3] = second.members[3] = third.rules.local_info
-    first.highest_id = second.highest_id = 3
+    first.state.highest_member = second.state.highest_member = 3
     await third.close()
     third.port = 0
     await third.open()
@@ -334,16 +334,16 @@ async def test_unknown_members_are_found_through_seed(members: MemberPair, third
     )
     third.replica.is_in_doubt = True
     third.join(CLUSTER, third.rules.local_info)
-    third.highest_id = 0  # so the others may have been added later
+    third.state.highest_member = 0  # so the others may have been added later
     await wait_until(lambda: third.connections.last_active(1) and third.connections.last_active(2))
 
 
 async def test_removed_node_learns_of_its_removal(members: MemberPair, third: PeerNode) -> None:
     first, _ = members
     third.seeds = [first.rules.local_info.address]
-    first.highest_id, first.replica.is_leader = 3, True
+    first.state.highest_member, first.replica.is_leader = 3, True
     third.join(CLUSTER, third.rules.local_info)
-    third.highest_id = 0
+    third.state.highest_member = 0
     await wait_until(lambda: third.replica.memberships)
     assert first.connections.last_active(3) is None
 
