@@ -67,14 +67,15 @@ else:
         coroutine: Coroutine[Any, Any, Any] | None = None
         """None if the first step was the last."""
         awaited: asyncio.Future[Any] | None = None
-        """The future that the first step has yielded, until the task waits for it."""
+        """What the first step has yielded."""
+        _has_task_begun = False
 
         def send(self, value: None) -> Any:
             if self.coroutine is None:
                 raise StopIteration
-            awaited, self.awaited = self.awaited, None
-            if awaited is None:
+            if self._has_task_begun:
                 return self.coroutine.send(value)
+            awaited, self.awaited, self._has_task_begun = self.awaited, None, True
             set_yielded(awaited, True)
             return awaited
 
@@ -82,7 +83,7 @@ else:
             # A task that is already waiting passes its cancellation on to the future.
             if self.coroutine is None or (self.awaited and self.awaited.cancel(*error.args)):
                 return self.send(None)
-            self.awaited = None
+            self.awaited, self._has_task_begun = None, True
             return self.coroutine.throw(error)
 
         def close(self) -> NoReturn:

@@ -87,6 +87,16 @@ def test_waiting_coroutine_becomes_a_task(loop: str, wait: Callable[[], Awaitabl
     assert run(loop, finish(handler())) == ("done", True)
 
 
+def test_yielding_lets_scheduled_callbacks_run(loop: str) -> None:
+    async def handler() -> bool:
+        ran: list[bool] = []
+        asyncio.get_running_loop().call_soon(ran.append, True)
+        await asyncio.sleep(0)
+        return bool(ran)
+
+    assert run(loop, finish(handler())) == (True, True)
+
+
 def test_handlers_can_await_the_same_future(loop: str) -> None:
     async def main() -> list[int]:
         running_loop = asyncio.get_running_loop()
