@@ -105,7 +105,7 @@ async def _fail_without_leader(context: ApiRequestContext) -> None:
     """Raise `ApiError` when no leader is in sight."""
     while True:
         await asyncio.sleep(_LEADER_CHECK_INTERVAL)
-        if context.service.engine.is_leaderless:
+        if context.service.is_leaderless:
             raise error_for_code(kv.KV_NO_QUORUM)
 
 

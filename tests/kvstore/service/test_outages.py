@@ -55,7 +55,9 @@ async def test_only_whoami_works_without_an_engine() -> None:
 async def test_removed_node_reports_no_leader() -> None:
     node = FakeNode()
     service = KvService(node)
+    assert not service.is_leaderless
     service.leave(outage_of(node))
+    assert service.is_leaderless  # which ends the streams that need a leader
     text = await NodeMetrics(node, service).text()
     assert b"kvd_has_leader 0.0" in text
     assert b"kvd_keys" not in text
