@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from kvstore._generated import kv
 from kvstore.cli.main import PROGRAM
 from kvstore.cli.nodes import ALARMS
+from kvstore.client.results import StatusReply
 from kvstore.local_cluster import cluster
 from kvstore.local_cluster.directory import ClusterDirectory
 from tests.kvstore.cli.scripted_server import HEADER, serving, status_fields
@@ -32,7 +33,7 @@ def large_status(*alarm_kinds: int) -> dict[str, Any]:
 
 def test_cluster_status_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes: list[Any] = [SimpleNamespace(id=n, address=f"localhost:6500{n}") for n in (1, 2, 3)]
-    reply: Any = LARGE_HEADER, kv.kv_status_ok(**large_status(*ALARMS))
+    reply = StatusReply(LARGE_HEADER, kv.kv_status_ok(**large_status(*ALARMS)))
     states = [
         cluster.NodeState(nodes[0], 4_194_304, reply, 0.001, error=""),
         cluster.NodeState(nodes[1], None, None, 0.0, error="stopped"),
