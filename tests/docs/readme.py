@@ -72,11 +72,12 @@ def follow_readme(terminal: Terminal, text: str) -> None:
             # Standard error has the warning about rpcbind, which the text explains.
             terminal.type(f": >server.out; {command.removesuffix('&')} >>server.out 2>server.log &")
             is_ready = f"[ $(wc -l <server.out) -ge {len(expected_output)} ]"
-            line = f"until {is_ready} || ! kill -0 $!; do sleep 0.05; done; cat server.out"
+            wait = f"until {is_ready} || ! kill -0 $!; do sleep 0.05; done"
+            line = f"{wait}; cat server.out; {is_ready} || cat server.log"
         else:
             line = "kill $! && { wait $! || true; }" if command == "kill $!" else command
         code, output = terminal.type(line)
         is_refusal = any("failed" in line or "by zero" in line for line in expected_output)
         assert bool(code) == is_refusal, (command, output)
         if expected_output:
-            assert list(map(with_documented_figures, output)) == expected_output, command
+            assert list(map(with_documented_figures, output)) == expected_output, (command, output)
