@@ -131,14 +131,15 @@ class GuardedClient(SessionlessClient):
 
 
 @contextmanager
-def changing_policy(cluster: Cluster, seed: int) -> Iterator[None]:
+def changing_policy(cluster: Cluster, seed: int, clients_per_node: int = 1) -> Iterator[None]:
     """Change the policy while clients use guarded keys. Check their calls after the block."""
     number = next(LOAD_NUMBERS)
     keys = [f"{GUARDED}{number}/{key}" for key in range(KEY_COUNT)]
     changer = PolicyChanger(cluster.servers, seed)
     clients = [
-        GuardedClient(node.server, f"guarded-{number}/{node_id}", lambda: keys)
+        GuardedClient(node.server, f"guarded-{number}/{node_id}.{index}", lambda: keys)
         for node_id, node in cluster.nodes.items()
+        for index in range(clients_per_node)
     ]
     with ExitStack() as stack:
         for worker in (changer, *clients):
