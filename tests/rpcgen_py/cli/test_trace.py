@@ -252,9 +252,11 @@ def test_connections_wait_for_free_descriptors(tmp_path: Path) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
 
     with start_trace_to_socket(tmp_path, preexec_fn=limit_descriptors) as (server, trace):
-        clients = [connect(trace.port) for _ in range(40)]
+        clients = [socket.socket() for _ in range(40)]
         with select.epoll() as poller:
             for client in clients:
+                with suppress(ConnectionResetError):  # it can come before `connect` returns
+                    client.connect(("127.0.0.1", trace.port))
                 poller.register(client, 0)  # an empty mask reports only errors and hangups
             assert poller.poll(READY_WITHIN)  # the trace has reset a connection
         for client in clients:
@@ -262,7 +264,7 @@ def test_connections_wait_for_free_descriptors(tmp_path: Path) -> None:
         server.settimeout(1)
 
         def is_forwarded() -> bool:
-            with connect(trace.port) as client, suppress(OSError):
+            with suppress(OSError), connect(trace.port) as client:
                 client.sendall(record(call(1)))
                 while True:  # the first connections may belong to the closed clients
                     connection, _ = server.accept()
