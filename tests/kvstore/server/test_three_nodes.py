@@ -89,7 +89,7 @@ def test_sequence_number_belongs_to_one_procedure(cluster: Cluster, node: int, f
         for other in {"KV_PUT", "KV_DELETE", "KV_LEASE_GRANT"} - {first}:
             result = getattr(client, other)(arguments(other, head=head)).result
             assert (result.code, result.error.executed) == (kv.KV_INVALID, kv.KV_EXECUTED_NO)
-            assert result.error.message == "sequence 4 was another kind of change"
+            assert "used this sequence number for a different write" in result.error.message
         retry = getattr(client, first)(arguments(first, head=head))
         assert retry.result.code == kv.KV_OK
 
