@@ -196,6 +196,33 @@ def test_client_ignores_cluster_without_leader(
     assert [header.cluster_id for header in cluster.headers("KV_PUT")] == [0, 7]
 
 
+def test_serializable_reader_keeps_to_its_cluster(
+    cluster: Cluster, connect: Callable[..., Any]
+) -> None:
+    first, second, _ = cluster.nodes
+    first.engine.age_ms = kv.KV_AGE_UNKNOWN
+    with connect(second.address) as writer:
+        writer.put("k", "v")
+    with (
+        Cluster(size=1, cluster_id=8) as other,
+        connect([first.address, other.servers, second.address]) as store,
+    ):
+        assert store.get("k", consistency="serializable") is not None
+        cluster.stop(first)
+        assert store.get("k", consistency="serializable") is not None
+
+
+async def test_concurrent_first_calls_agree_on_a_cluster(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    async with kvstore.connect_async(node.address) as writer:
+        await writer.put("k", "v")
+    with Cluster(size=1, cluster_id=8) as other:
+        node.faults += ["unavailable", "pass"] * 10  # half of the calls go on to the other cluster
+        async with kvstore.connect_async([node.address, other.servers], timeout=30) as store:
+            items = await asyncio.gather(*(store.get("k") for _ in range(20)))
+    assert len(set(items)) == 1
+
+
 @pytest.mark.usefixtures("short_pauses")
 def test_global_random_state_is_unchanged(cluster: Cluster, connect: Callable[..., Any]) -> None:
     with connect(cluster.nodes[0].address) as store:

@@ -72,7 +72,7 @@ def test_nested_put_gets_its_own_result(cluster: Cluster, is_first: bool) -> Non
 
     def put(store: kvstore.Store) -> None:
         revisions.append(store.put("key", "value").revision)
-        assert store._driver.runner.last_change_revision == max(revisions)  # noqa: SLF001
+        assert store._driver.members.last_change_revision == max(revisions)  # noqa: SLF001
 
     interrupt_everywhere(cluster, put, put, step_size=1, is_first=is_first)
     assert sorted(revisions) == list(range(revisions[0], cluster.state_machine.revision + 1))
