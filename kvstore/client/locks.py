@@ -108,7 +108,9 @@ class Candidate:
                 yield from self._read_key_ahead(runner, timeout)
             except LeaseNotFoundError:
                 return
-            except KvError:
+            except KvError as error:
+                if self.keeper.remaining(runner.clock()):  # or else the renewal reports the cause
+                    runner.report_outage(error)
                 yield Sleep(self.keeper.ttl / 10)  # as after a failed renewal
 
     def _check_remaining(self, runner: CallRunner) -> float:

@@ -223,6 +223,18 @@ async def test_concurrent_first_calls_agree_on_a_cluster(cluster: Cluster) -> No
     assert len(set(items)) == 1
 
 
+def test_lasting_failure_to_refresh_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    def deny(*_: object) -> Any:
+        raise errors.PermissionDeniedError("no right to the status")
+
+    known_members = Members([A], fetch_status=deny)
+    known_members.refresh()
+    assert "no right" not in caplog.text
+    for _ in range(100):
+        known_members.refresh()
+    assert caplog.text.count("will not find new nodes: no right to the status") == 1
+
+
 @pytest.mark.usefixtures("short_pauses")
 def test_global_random_state_is_unchanged(cluster: Cluster, connect: Callable[..., Any]) -> None:
     with connect(cluster.nodes[0].address) as store:
