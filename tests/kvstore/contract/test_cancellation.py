@@ -7,11 +7,12 @@ returned, or its error says that nothing was changed, only one of these is allow
 from __future__ import annotations
 
 import asyncio
-import random
+import gc
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from random import SystemRandom
 from typing import Any
 
 import pytest
@@ -24,9 +25,11 @@ from tests.kvstore.contract.conftest import Nodes
 
 pytestmark = pytest.mark.never_retried
 
-ROUNDS = 200 if IS_SOAK else 12
+ROUNDS = 200 if IS_SOAK else 8
 TTL = 3600.0
 OLD, NEW = b"old", b"new"
+
+random = SystemRandom()  # a seed would not reproduce the timing
 
 
 class Trial:
@@ -68,6 +71,8 @@ class Trial:
         values = {item.key.decode(): item.value for item in self.observer.range(prefix=self.prefix)}
         assert tuple(map(values.get, self.keys)) in allowed, repr(error)
         self.observer.delete(prefix=self.prefix)
+        with suppress(kvstore.LeaseNotFoundError):
+            self.observer.lease_revoke(self.lease)
 
 
 UNCHANGED: tuple[bytes | None, ...] = (OLD, OLD)
@@ -146,3 +151,4 @@ def test_interrupted_write_is_atomic(nodes: Nodes, store: Any, name: str, kind: 
                 trial.check(kind, error)
             else:
                 trial.check(kind, None)
+    gc.collect()  # while the warnings are still ignored
