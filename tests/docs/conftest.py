@@ -28,4 +28,12 @@ def user(tmp_path: Path) -> Iterator[dict[str, str]]:
         "PATH": PATH,
         "KVCTL_TIMEOUT": "60",
     }
-    run("kvctl", "cluster", "wipe", "--yes", env=environment | {"HOME": str(home), "PATH": PATH})
+    directory = f"--dir={home}/.local/state/sunrpc-kv/cluster"
+    run(
+        "kvctl",
+        "cluster",
+        "wipe",
+        "--yes",
+        directory,
+        env=environment | {"HOME": str(home), "PATH": PATH},
+    )
