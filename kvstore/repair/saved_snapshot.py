@@ -60,9 +60,12 @@ def save(path: Path, pieces: Iterable[bytes], progress: Callable[[int], None]) -
     return size
 
 
-def is_snapshot(head: bytes) -> bool:
-    """Return whether these bytes begin a snapshot, in any version of the format or from etcd."""
-    return head.startswith(_NAME) or _is_etcd_snapshot(head)
+def is_snapshot(path: Path, head: bytes) -> bool:
+    """Return whether a file that begins with `head` is a snapshot, of any version or from etcd."""
+    if _is_etcd_snapshot(head):
+        # etcd's database begins alike, but has only whole pages. A snapshot adds a checksum.
+        return path.stat().st_size % 512 == _DIGEST_SIZE
+    return head.startswith(_NAME)
 
 
 def _is_etcd_snapshot(head: bytes) -> bool:
