@@ -16,9 +16,11 @@ from typing import NamedTuple
 import pytest
 
 import kvstore
+from kvstore._generated import admin
 from kvstore.cli.exit_codes import ExitCode
 from kvstore.errors import KvError, PermissionDeniedError
 from tests.kvstore.cluster import KEY_FILE, Cluster, Kvd, kvctl
+from tests.kvstore.interrupting_relay import InterruptingRelay
 
 APP = """\
 [[allow]]
@@ -238,6 +240,22 @@ def test_password_is_hashed_and_stays_out_of_logs(node: Kvd, file: Path) -> None
         assert (
             kvctl("policy", "test", caller, "read", "app/a", server=node.server).returncode == code
         )
+
+
+def test_lost_reply_is_reported_as_unknown(tmp_path: Path) -> None:
+    (file := tmp_path / "policy").write_text(APP)
+    with (
+        Kvd(tmp_path / "node") as node,
+        InterruptingRelay(node.port, admin.ADMIN_V1.program) as relay,
+    ):
+        for words, text in (("set", str(file)), APP), (("edit",), APP.replace("app", "web")):
+            relay.interrupt_call(admin.ADMIN_V1.ADMIN_POLICY_SET.number, is_executed=True)
+            server, editor = f"127.0.0.1:{relay.port}", "sed -i s/app/web/"
+            result = kvctl("policy", *words, server=server, VISUAL=editor, TMPDIR=str(tmp_path))
+            assert result.returncode == ExitCode.UNAVAILABLE, result.stderr
+            assert b"may have happened" in result.stderr
+            assert node.ctl("policy", "show").decode() == text
+    assert b"your text is in" in result.stderr
 
 
 def test_missing_policy_is_reported(tmp_path: Path) -> None:
