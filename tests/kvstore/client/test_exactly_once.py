@@ -58,7 +58,8 @@ def test_acknowledged_results_are_dropped(cluster: Cluster, connect: Connect) ->
         for sequence in range(1, 21)
     ]
     codes = [getattr(result, "code", 0) for result in results]
-    assert codes == [kv.KV_OUTCOME_FORGOTTEN] * 19 + [0]  # only the last result is kept
+    # Only the last result is kept, which shows that this delete is no retry.
+    assert codes == [kv.KV_OUTCOME_FORGOTTEN] * 19 + [kv.KV_INVALID]
 
 
 def test_first_change_opens_session(cluster: Cluster, connect: Connect) -> None:
