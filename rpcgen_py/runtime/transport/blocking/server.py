@@ -36,6 +36,7 @@ from rpcgen_py.runtime.transport.sockets import (
     reject_eventlet,
     set_up_stream,
 )
+from rpcgen_py.runtime.transport.waiting import start_daemon
 from rpcgen_py.runtime.uwsgi import require_threads
 
 if TYPE_CHECKING:
@@ -151,6 +152,8 @@ class Server:
         # `start` creates this thread, because since Python 3.13 a forked process needs a new one.
         self._acceptor: threading.Thread
         self._stopped = SignalSafeEvent()  # whose `is_set` is an attribute
+        self._stopper: threading.Thread | None = None  # the first thread that has called `stop`
+        self._finished = SignalSafeEvent()
 
     def add(self, handler: Handler, *, program: int | None = None) -> None:
         """Serve a program version with an instance of your subclass of its generated server class.
@@ -180,7 +183,7 @@ class Server:
         check_transport(bind_address, self._contexts)
         listeners = bind(bind_address)
         with self._state_lock:
-            if self._stopped.is_set:
+            if self._stopper:
                 for listener in listeners:
                     listener.close()
                 raise RuntimeError("this server has been stopped")
@@ -213,7 +216,7 @@ class Server:
         """Start serving in background threads, and return."""
         require_threads("an RPC server")
         with self._state_lock:
-            if self._pid or self._stopped.is_set:
+            if self._pid or self._stopper:
                 raise RuntimeError("this server was started already")
             self._wake_receiver, self._wake_sender = socket.socketpair()
             self._acceptor = threading.Thread(
@@ -225,30 +228,58 @@ class Server:
             self._pid = os.getpid()
 
     def serve_forever(self) -> None:
-        """Serve until Ctrl-C, or until a signal handler or another thread calls `stop`."""
+        """Serve until Ctrl-C, or until `stop` has been called and has finished."""
         self.start()
         with suppress(KeyboardInterrupt):
-            self._stopped.wait(inf)
+            self._await_finished()
+
+    def _await_finished(self) -> None:
+        self._finished.wait(inf)
+        self._finished.set()  # each `set` wakes only one thread
 
     def stop(self, grace: float = 5.0) -> None:
         """Stop accepting calls, wait up to `grace` seconds for running ones, and stop.
 
         Then cancel the remaining calls and close their connections. A handler that does not return
-        keeps its thread. A handler can call `stop` itself: its own call then still gets a reply,
-        but not over UDP. Safe to call more than once.
+        keeps its thread. A handler can call `stop` itself: its own call then still gets a reply.
+        A second `stop`, such as the end of a `with` block, waits for the first, unless it is called
+        by a handler or by a signal handler that has interrupted the first.
 
         If processes were forked, only the one that called `listen` closes the listeners for all.
         """
         if self._pid not in {0, os.getpid()}:
             self._abandon()
             return
+        current, grace = threading.current_thread(), min(grace, threading.TIMEOUT_MAX)
+        is_handler = any(stream.thread is current for stream in tuple(self._streams)) or any(
+            datagrams.is_own_thread() for datagrams in self._datagrams
+        )
         with self._state_lock:
-            if self._stopped.is_set:
-                return
+            stopper, self._stopper = self._stopper, self._stopper or current
+        if stopper is not None:
+            if stopper is not current and not is_handler:
+                self._await_finished()
+            return
+        try:
             self._stopped.set()
-        self._wake()
-        self._drain(monotonic() + min(grace, threading.TIMEOUT_MAX))
-        self._cancel_remaining()
+            self._wake()
+            self._drain(monotonic() + grace)
+            self._cancel_remaining()
+        finally:
+            if is_handler:
+                start_daemon(lambda: self._finish(current, grace), "rpc-stop")
+            else:
+                self._finish(current, grace)
+
+    def _finish(self, stopper: threading.Thread, grace: float) -> None:
+        """Let a handler that has called `stop` reply, and then close the last sockets."""
+        try:
+            if stopper is not threading.current_thread():
+                stopper.join(max(grace, _CLOSE_TIMEOUT))
+            for listener in self._listeners:
+                listener.close()
+        finally:
+            self._finished.set()
 
     def _abandon(self) -> None:
         """Close the copies of the sockets in a child that was forked after `start`."""
@@ -285,8 +316,6 @@ class Server:
         self._join(monotonic() + _CLOSE_TIMEOUT)
         for datagrams in self._datagrams:
             datagrams.stop()
-        for listener in self._listeners:
-            listener.close()
         for stream in self._other_streams():
             log.warning("a handler for %s did not return", stream.connection.peer)
 
