@@ -290,7 +290,7 @@ class Server:
 
     def _drain(self, deadline: float) -> None:
         """Stop accepting calls, and wait for the running ones."""
-        if self._pid:
+        if self._pid and self._acceptor is not self._stopper:  # it runs `on_cancel` callbacks
             self._acceptor.join(_CLOSE_TIMEOUT)
         for listener in self._listeners:
             if listener.address.transport != "udp":
