@@ -93,6 +93,9 @@ class AsyncCallbacks:
         """Run a call. Raises `RecordError` if too many are in progress."""
         if self._runner.is_full:
             raise RecordError("more calls than this client can handle")
+        self._runner.new_context().run(self._serve, record)
+
+    def _serve(self, record: bytes) -> None:
         call_or_reply = self._runner.core.accept(record, 0, len(record), self._connection)
         if isinstance(call_or_reply, Call):
             reply = self._runner.run(call_or_reply, self._send_reply)

@@ -11,6 +11,7 @@ import contextlib
 import socket
 import threading
 from collections import deque
+from contextvars import copy_context
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
@@ -168,12 +169,11 @@ class Callbacks:
                     return
                 record = self._queue.popleft()
                 self._size -= len(record) + _CALL_OVERHEAD
-            call_or_reply = self._core.accept(record, 0, len(record), self._connection)
-            self._send(
-                run_call(call_or_reply, self._defer)
-                if isinstance(call_or_reply, Call)
-                else call_or_reply
-            )
+            copy_context().run(self._serve, record)
+
+    def _serve(self, record: bytes) -> None:
+        call = self._core.accept(record, 0, len(record), self._connection)
+        self._send(run_call(call, self._defer) if isinstance(call, Call) else call)
 
     def _defer(self, call: Call, future: Future[Any]) -> None:
         future.add_done_callback(lambda future: self._send(late_reply(call, future)))
