@@ -77,6 +77,8 @@ _CHECK_INTERVAL: Final = 0.1
 _POLLS: Final = 200 if len(os.sched_getaffinity(0)) > 1 else 1
 """Number of times the receiver polls for a message before it sleeps. This takes about 10 µs."""
 
+_IN_USE: Final = "another thread or signal handler uses this end of the ring; share a channel"
+
 
 class _RingEnd(NotPicklable, ABC):
     """One end of a ring."""
@@ -96,6 +98,8 @@ class _RingEnd(NotPicklable, ABC):
         # free.
         self.max_message_size = size // 2 - 8
         """Maximum size of a message in bytes."""
+        # Python neither switches threads nor handles signals between testing this and setting it.
+        self._in_use = False
         self._end = _BEGINNING + (size & -4)  # a multiple of 4
         memory_size = self._end - HEADER_SIZE
         with NamedObject.opening("ring", name, memory_size, mode=mode, owner=owner) as self._shared:
@@ -132,6 +136,7 @@ class _RingEnd(NotPicklable, ABC):
     def abandon(self) -> None:
         """Close this end without notifying the other one."""
         self._mark_closed()
+        self._in_use = False  # a forked child lacks the thread that would reset it
         self._words.close()
         self._shared.close()
 
@@ -204,7 +209,7 @@ class RingSender(_RingEnd):
     """The end of the ring `name` that sends messages.
 
     `size` is the buffer size in bytes, and must be the same at both ends. One thread at a time may
-    use the end, in the process that opened it. In a forked child, it is closed.
+    use the end, and a second one gets `RuntimeError`. In a forked child, the end is closed.
 
     Raises `ObjectExistsError` if the ring already has a sender, or is in use with a different size.
     """
@@ -226,23 +231,29 @@ class RingSender(_RingEnd):
         notice_fork()
         if isinstance(message, str):
             message = as_bytes(message)
-        position = self._position
-        start = position + 4
-        end = start + len(message)
-        if end > self._limit:
-            self._make_room(len(message), timeout)
+        if self._in_use:
+            raise RuntimeError(_IN_USE)
+        try:
+            self._in_use = True
             position = self._position
             start = position + 4
             end = start + len(message)
-        self._words.store_u32(position, end)
-        self._map[start:end] = message
-        # No signal is handled between these two lines, so both positions stay equal.
-        self._position = end = end + 3 & -4
-        self._tail.store(end)
-        if self._other_state.load():  # the receiver is not running
-            self._wake_other()
-            if self._other_state.load() == _CLOSED and self._head.load() != end:
-                raise ClosedError("the receiver has closed the ring")
+            if end > self._limit:
+                self._make_room(len(message), timeout)
+                position = self._position
+                start = position + 4
+                end = start + len(message)
+            self._words.store_u32(position, end)
+            self._map[start:end] = message
+            # No signal is handled between these two lines, so both positions stay equal.
+            self._position = end = end + 3 & -4
+            self._tail.store(end)
+            if self._other_state.load():  # the receiver is not running
+                self._wake_other()
+                if self._other_state.load() == _CLOSED and self._head.load() != end:
+                    raise ClosedError("the receiver has closed the ring")
+        finally:
+            self._in_use = False
 
     def close(self) -> None:
         """Close this end, and notify the other one. Safe to call more than once.
@@ -302,14 +313,20 @@ class RingReceiver(_RingEnd):
         received.
         """
         notice_fork()
-        if self._position == self._known_end:
-            self._wait_for_message(timeout)
-        position = self._position
-        end = self._words.load_u32(position)
-        message = self._map[position + 4 : end]
-        # No signal is handled between these two lines, so both positions stay equal.
-        self._position = end = end + 3 & -4
-        self._head.store(end)
+        if self._in_use:
+            raise RuntimeError(_IN_USE)
+        try:
+            self._in_use = True
+            if self._position == self._known_end:
+                self._wait_for_message(timeout)
+            position = self._position
+            end = self._words.load_u32(position)
+            message = self._map[position + 4 : end]
+            # No signal is handled between these two lines, so both positions stay equal.
+            self._position = end = end + 3 & -4
+            self._head.store(end)
+        finally:
+            self._in_use = False
         if self._other_state.load():  # the sender is not running
             self._wake_other()
         return message
@@ -326,12 +343,12 @@ class RingReceiver(_RingEnd):
 
     def _is_ready(self, size: int) -> bool:
         position = self._position
-        self._known_end = tail = self._tail.load()
+        end = tail = self._tail.load()
         if tail < position:
-            self._known_end = lap_end = self._words.load_u32(_LAP_END)
-            if position == lap_end:
-                self._position = _BEGINNING
-                self._known_end = tail
+            end = self._words.load_u32(_LAP_END)
+            if position == end:
+                self._position, end = _BEGINNING, tail
+        self._known_end = end  # only now, because a signal handler may raise after each load
         return self._position != self._known_end
 
     def _mark_closed(self) -> None:
