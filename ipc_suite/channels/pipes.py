@@ -18,7 +18,7 @@ from stat import S_ISFIFO
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
-from ipc_suite.channels.interface import Inbox
+from ipc_suite.channels.interface import Inbox, read_into
 from ipc_suite.channels.one_way import (
     SOURCE_SIZE,
     MailboxReceiver,
@@ -55,8 +55,8 @@ class _FifoReceiver(MailboxReceiver):
         self._open(shared, mode)
         self._poll = select.poll()
         self._poll.register(self._read_end, select.POLLIN)
-        self._messages: Inbox[bytes] = Inbox()
-        self._rest = b""
+        self._messages: Inbox[bytearray] = Inbox()
+        self._rest = bytearray()
         self._unfinished: dict[bytes, bytearray] = {}  # by source, least recently updated first
         self._unfinished_bytes = 0
 
@@ -70,11 +70,17 @@ class _FifoReceiver(MailboxReceiver):
 
     def receive(self, timeouts: Iterator[float | None]) -> bytes:
         """Return the next message, with its source."""
-        while not self._messages:
-            seconds = next(timeouts)
-            if self._poll.poll(None if seconds is None else seconds * 1000):
-                self._parse(self._rest + os.read(self._read_end, _READ_SIZE))
-        return self._messages.take()
+        try:
+            while not self._messages:
+                seconds = next(timeouts)
+                if self._poll.poll(None if seconds is None else seconds * 1000):
+                    read_into(self._rest, os.read, self._read_end, _READ_SIZE)
+                    self._parse()
+            return bytes(self._messages.take())
+        except BaseException:  # finish what a signal handler may have interrupted
+            self._parse()
+            self._messages.update()
+            raise
 
     def fileno(self) -> int:
         """Return the inbox's descriptor."""
@@ -87,42 +93,47 @@ class _FifoReceiver(MailboxReceiver):
             os.close(self._read_end)
             self._read_end = -1
 
-    def _parse(self, data: bytes) -> None:
-        """Split data into parts, and add the messages that are complete."""
-        start, end = 0, len(data)
-        while end - start >= _CONTENT_OFFSET:
-            magic, length, offset = _header.unpack_from(data, start)
+    def _parse(self) -> None:
+        """Split the data into parts, and add the messages that are complete.
+
+        No function is called between removing a part and storing it (see `read_into`).
+        """
+        data = self._rest
+        while len(data) >= _CONTENT_OFFSET:
+            magic, length, offset = _header.unpack_from(data)
             if magic != _MAGIC or length > _MAX_MESSAGE or offset > length:
                 # Skip garbage, such as `echo` output. Keep the tail: it may begin a magic number.
-                position = data.find(_MAGIC, start + 1)
-                start = end - len(_MAGIC) + 1 if position < 0 else position
+                position = data.find(_MAGIC, 1)
+                del data[: 1 - len(_MAGIC) if position < 0 else position]
                 continue
             size = min(length - offset, _PART_SIZE)
-            next_start = start + _CONTENT_OFFSET + size
-            if next_start > end:
+            end = _CONTENT_OFFSET + size
+            if end > len(data):
                 break
+            part = data[_header.size : end]
             if size == length:
-                self._messages.append(data[start + _header.size : next_start])
+                del data[:end]
+                self._messages.append(part)
             else:
-                self._add_part(data[start + _header.size : next_start], length, offset)
-            start = next_start
-        self._rest = data[start:]
+                self._move_part(part, length, offset)
 
-    def _add_part(self, part: bytes, length: int, offset: int) -> None:
-        source = part[:SOURCE_SIZE]
-        message = self._unfinished.pop(source, bytearray())
-        self._unfinished_bytes -= len(message)
+    def _move_part(self, part: bytearray, length: int, offset: int) -> None:
+        source = bytes(part[:SOURCE_SIZE])
+        message = self._unfinished.setdefault(source, bytearray())
+        old_size, new_size = len(message), offset + len(part)
+        del self._rest[: _header.size + len(part)], self._unfinished[source]
+        self._unfinished_bytes -= old_size
         if offset == 0:
-            message = bytearray(part)
-        elif len(message) == SOURCE_SIZE + offset:
-            message += memoryview(part)[SOURCE_SIZE:]
+            message = part
+        elif old_size == SOURCE_SIZE + offset:
+            message += part[SOURCE_SIZE:]
         else:
             return
-        if len(message) == SOURCE_SIZE + length:
-            self._messages.append(bytes(message))
+        if new_size == SOURCE_SIZE + length:
+            self._messages.append(message)
             return
         self._unfinished[source] = message
-        self._unfinished_bytes += len(message)
+        self._unfinished_bytes += new_size
         while self._unfinished_bytes > MAX_UNFINISHED:  # the oldest one's sender has probably died
             self._unfinished_bytes -= len(self._unfinished.pop(next(iter(self._unfinished))))
 
