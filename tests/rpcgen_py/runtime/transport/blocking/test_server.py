@@ -346,7 +346,7 @@ def test_call_during_idle_close_is_executed_once(
             await_events(self, READABLE, STEP_TIMEOUT)
             if may_close.is_set():
                 may_close.clear()
-                streams[0].sweep(now=time.monotonic() + 7200)
+                streams[0].sweep(now=time.monotonic() + 7200, interval=1.0)
                 has_reply.wait(STEP_TIMEOUT)
             return super().recv(size, flags)
 
