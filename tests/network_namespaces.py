@@ -25,6 +25,7 @@ from unittest.mock import patch
 import pytest
 
 from tests import fork_server
+from tests.logged_tracebacks import scan_output
 from tests.machine import require
 
 NEEDS_RPCBIND = "needs rpcbind"
@@ -183,7 +184,9 @@ class PrivateHost:
     def run(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
         """Run a command on this host, wait for it to exit, and capture its output as text."""
         words, options = self._command(arguments)
-        return fork_server.run(words, timeout=COMMAND_TIMEOUT, **options)
+        result = fork_server.run(words, timeout=COMMAND_TIMEOUT, **options)
+        scan_output(result.stderr)
+        return result
 
     def start(self, *arguments: str | Path) -> subprocess.Popen[str]:
         """Start a command on this host, with pipes for all its streams. It stops with the host."""
@@ -220,10 +223,11 @@ def stop(process: subprocess.Popen[str]) -> None:
     if process.poll() is None:
         process.terminate()
     try:
-        process.communicate(timeout=READY_WITHIN)
+        _, errors = process.communicate(timeout=READY_WITHIN)
     except subprocess.TimeoutExpired:
         process.kill()
-        process.communicate()
+        _, errors = process.communicate()
+    scan_output(errors)
 
 
 def first_line(stream: IO[str] | None) -> str:

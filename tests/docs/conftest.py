@@ -12,6 +12,7 @@ from tests.docs.pages import (
     PATH,
     run,
 )
+from tests.logged_tracebacks import scan_output
 
 
 @pytest.fixture
@@ -28,12 +29,7 @@ def user(tmp_path: Path) -> Iterator[dict[str, str]]:
         "PATH": PATH,
         "KVCTL_TIMEOUT": "60",
     }
-    directory = f"--dir={home}/.local/state/sunrpc-kv/cluster"
-    run(
-        "kvctl",
-        "cluster",
-        "wipe",
-        "--yes",
-        directory,
-        env=environment | {"HOME": str(home), "PATH": PATH},
-    )
+    for log in home.rglob("*.log"):
+        scan_output(log.read_bytes())
+    wipe = ("kvctl", "cluster", "wipe", "--yes", f"--dir={home}/.local/state/sunrpc-kv/cluster")
+    run(*wipe, env=environment | {"HOME": str(home), "PATH": PATH})

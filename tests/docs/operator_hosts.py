@@ -21,6 +21,7 @@ import pytest
 
 from tests.docs.pages import PROJECT, Step, Terminal, steps
 from tests.faults.network import Network, address
+from tests.logged_tracebacks import scan_output
 from tests.source_tree import copy_source
 
 NAMES = ("host1", "host2", "host3")
@@ -89,6 +90,8 @@ def service_hosts(directory: Path) -> Iterator[ServiceHosts]:
             terminal = Terminal(host.inside("env", f"--chdir={home}", "bash", "-m"), environment)
             terminals[name] = stack.enter_context(terminal)
         yield ServiceHosts(directory, terminals)
+        for host in network.hosts.values():
+            scan_output(host.run("cat", "/run/kvd.log").stdout)
 
 
 def build_wheel(source: Path, wheels: Path) -> None:

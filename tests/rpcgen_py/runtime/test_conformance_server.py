@@ -44,6 +44,8 @@ from tests.rpcgen_py.runtime.wire.service import (
     policy,
 )
 
+pytestmark = pytest.mark.logs_traceback("this sum fails on purpose")
+
 NEXT_CALL = record(call(PROGRAM, 2, 0, xid=0x55667788))
 
 NEXT_REPLY = record(accepted(SUCCESS, xid=0x55667788))

@@ -136,6 +136,7 @@ async def test_body_is_read_after_client_has_stopped_sending(size: int) -> None:
         writer.close()
 
 
+@pytest.mark.logs_traceback("ZeroDivisionError")
 async def test_handler_failure_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -398,6 +398,7 @@ def test_max_length_allows_larger_messages(large: Any, kind: str) -> None:
         assert asyncio.run(echo_async(address)) == data
 
 
+@pytest.mark.logs_traceback("XdrError")
 def test_errors_mention_max_length(large: Any, caplog: pytest.LogCaptureFixture) -> None:
     for server_limit in (LARGE_LENGTH, 1 << 24):
         with (

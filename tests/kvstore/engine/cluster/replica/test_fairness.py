@@ -141,6 +141,7 @@ async def test_waiting_scanning_changes_end_at_deadline_or_stop(tmp_path: Path) 
     assert await error_codes(second) == (kv.KV_UNAVAILABLE, kv.KV_EXECUTED_NO)
 
 
+@pytest.mark.logs_traceback("ZeroDivisionError")
 async def test_failing_change_stops_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -95,6 +95,7 @@ def test_number_of_running_handlers_is_limited() -> None:
 
 
 @pytest.mark.parametrize("exception", [b"error", b"exit", b"interrupt"])
+@pytest.mark.logs_traceback("LookupError", "SystemExit", "KeyboardInterrupt")
 def test_handler_exception_does_not_stop_server(exception: bytes) -> None:
     with serving(max_workers=2) as (_, _, address), connect(address) as client:
         for _ in range(5):
@@ -103,6 +104,7 @@ def test_handler_exception_does_not_stop_server(exception: bytes) -> None:
             assert invoke(client, ECHO, b"x") == b"x"
 
 
+@pytest.mark.logs_traceback("LookupError: late", "CancelledError")
 def test_failed_future_is_an_error_reply() -> None:
     with serving() as (_, service, address), connect(address) as client:
         service.defer_replies()
