@@ -6,6 +6,7 @@ If etcd's image cannot be pulled, the tests build one from the host's etcd binar
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 from collections.abc import Iterator
 
@@ -61,7 +62,9 @@ def put(containers: Containers, value: str) -> bool:
 
 
 def test_documented_commands_work(containers: Containers) -> None:
-    assert within(60, lambda: put(containers, "Hello World"))
+    (words,) = re.findall(r"# +kvctl --server=\S+ (.*)", (PROJECT / FILE).read_text())
+    result = kvctl(*shlex.split(words), server=",".join(containers.servers))
+    assert result.returncode == 0, result.stderr
     output = containers.inside("etcd1", "etcdctl", "get", "/kv/mykey")
     assert output == "/kv/mykey\nHello World\n"
     for server in containers.servers:
