@@ -1,0 +1,79 @@
+"""The commands for compose.yaml in the README and in backup.md, as they are printed.
+
+Only ports and names differ. `.ci/run --all` also runs this file on a current Docker.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.containers.containers import Containers, build_kvd, docker, missing_requirement, running
+from tests.docs.pages import PATH, README, Terminal, page, run, section, steps
+from tests.kvstore.cluster import kvctl, within
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def new_image() -> Iterator[str]:
+    """Yield a name that no image has. The image stays until the end, as a cache for builds."""
+    if reason := missing_requirement():
+        pytest.skip(reason)
+    name = f"sunrpc-kv-test-{secrets.token_hex(4)}"
+    yield name
+    docker("image", "rm", "--no-prune", name)
+
+
+def test_commands_of_readme(tmp_path: Path, new_image: str) -> None:
+    containers = Containers(tmp_path, "compose.yaml", new_image)
+    text = (
+        section(README, "## Run it in containers")
+        .replace("docker compose", shlex.join(containers.command))
+        .replace("localhost:9001,localhost:9002,localhost:9003", ",".join(containers.servers))
+    )
+    try:
+        with Terminal(["bash"], os.environ | {"PATH": PATH, "HOME": str(tmp_path)}) as terminal:
+            for step in steps(text):
+                terminal.follow(step)
+        assert containers.remaining_objects() == []
+    except AssertionError as error:
+        error.add_note(containers.compose("logs", "--timestamps"))
+        raise
+    finally:
+        containers.compose("down", "--volumes", "--timeout=5")
+
+
+def test_backup_is_restored_by_piped_script(tmp_path: Path) -> None:
+    build_kvd()
+    volume = f"sunrpc-kv-test-{secrets.token_hex(4)}"
+    with running(tmp_path, "compose.yaml") as containers:
+        save, *restore = steps(
+            section(page("backup"), "## Containers")
+            .replace("docker compose", shlex.join(containers.command))
+            .replace("kvd-restored", volume)
+        )
+
+        def put(value: str) -> bytes:
+            servers = ",".join(containers.servers)
+            return kvctl("--timeout=60", "put", "mykey", value, server=servers).stdout
+
+        def pipe_to_shell(*commands: str) -> list[str]:
+            """Fail if a command fails, or swallows the rest of the script. Return the output."""
+            result = run("bash", "-e", input="\n".join((*commands, "echo end $?\n")), cwd=tmp_path)
+            assert result.stdout.endswith("end 0\n"), result
+            return result.stdout.splitlines()
+
+        assert put("Hello World")
+        pipe_to_shell(save.command)
+        assert put("a mistake")
+        try:
+            assert "Hello World" in pipe_to_shell(*(step.command for step in restore))
+        finally:
+            docker("volume", "rm", "--force", volume)
+        assert within(60, lambda: put("new") == b"OK (replicated to 3 nodes)\n")
