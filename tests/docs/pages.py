@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from tests.logged_tracebacks import scan_output
 from tests.ports import free_ports
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -21,6 +22,9 @@ PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 
 TIMEOUT = 300.0
 """The timeout of a command, in seconds."""
+
+AWAITED_SERVER = re.compile(r"^(.*) & +# wait for its output$", re.MULTILINE)
+"""A command after which the page tells the reader to wait, so a test may wait too."""
 
 
 def page(name: str) -> str:
@@ -68,7 +72,9 @@ def run(*words: str | Path, **options: Any) -> subprocess.CompletedProcess[str]:
     """Run a command as someone following the documentation would."""
     defaults: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     defaults |= {"env": os.environ | {"PATH": PATH}, "timeout": TIMEOUT}
-    return subprocess.run(words, check=False, **(defaults | options))
+    result = subprocess.run(words, check=False, **(defaults | options))
+    scan_output(result.stdout if result.stderr is None else result.stderr)
+    return result
 
 
 def make_on_macos(tools: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
@@ -162,6 +168,7 @@ class Terminal:
                 text, end, code = line.partition("\x04")
                 output += text
                 if end:
+                    scan_output(output)
                     return int(code), output.splitlines()
         finally:
             timer.cancel()
@@ -170,7 +177,7 @@ class Terminal:
     def follow(self, step: Step) -> None:
         """Run a command of a page, which must succeed and print the documented output."""
         code, output = self.type(step.command)
-        assert code == 0, (step.command, output)
+        assert code == 0, "\n".join((step.command, *output))
         if step.expected_output:
             assert output == step.expected_output, step.command
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 
 from rpcgen_py.errors import ConnectError
 from rpcgen_py.runtime.rpcbind.locate import SYSTEM_RPCBINDS, local_rpcbind
-from tests.docs.pages import README, Step, Terminal, section, steps
+from tests.docs.pages import AWAITED_SERVER, README, Step, Terminal, section, steps
 from tests.network_namespaces import PrivateHost
 
 CLUSTER = re.sub(
@@ -68,14 +68,15 @@ def _steps(text: str) -> Iterator[Step]:
 def follow_readme(terminal: Terminal, text: str) -> None:
     """Run the examples in a text, and compare their output with what it shows."""
     for _, command, expected_output in _steps(text):
-        if command.endswith(" &"):
+        line = command
+        if server := AWAITED_SERVER.match(command):
             # Standard error has the warning about rpcbind, which the text explains.
-            terminal.type(f": >server.out; {command.removesuffix('&')} >>server.out 2>server.log &")
+            terminal.type(f": >server.out; {server[1]} >>server.out 2>server.log &")
             is_ready = f"[ $(wc -l <server.out) -ge {len(expected_output)} ]"
             wait = f"until {is_ready} || ! kill -0 $!; do sleep 0.05; done"
             line = f"{wait}; cat server.out; {is_ready} || cat server.log"
-        else:
-            line = "kill $! && { wait $! || true; }" if command == "kill $!" else command
+        elif command.endswith(" &"):
+            line = f"{command.removesuffix('&')} >server.log 2>&1 &"
         code, output = terminal.type(line)
         is_refusal = any("failed" in line or "by zero" in line for line in expected_output)
         assert bool(code) == is_refusal, (command, output)

@@ -60,8 +60,8 @@ def test_tour_commands_run(tmp_path: Path) -> None:
 
 
 def as_typed(command: str) -> str:
-    """Return a command that waits for a server's first line, or that gets Ctrl-D as its input."""
+    """Add what the page's text asks for: a wait for a server's first line, or Ctrl-D for chat."""
     if command.endswith(" &"):
         wait = "until [ -s log ] || ! kill -0 $!; do sleep 0.02; done; [ -s log ]"
         return f"{command.removesuffix('&')} > log & {wait}"
-    return f"{command} < /dev/null"
+    return f"{command} < /dev/null" if " chat " in command else command

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -67,7 +66,7 @@ LOSE_MAJORITY = "kill -9 %2 %3\nrm -r node-2 node-3"
 @pytest.mark.slow
 def test_disaster_recovery_commands(user: dict[str, str], tmp_path: Path) -> None:
     move, _, repair, _, inspect = map(typed_commands, blocks(page("disaster-recovery")))
-    repair = repair.replace("--dir", "--yes --dir")
+    repair = repair.replace("--dir", "--yes --dir")  # as the page says for scripts
     script = "\n".join((START_CLUSTER, move, LOSE_MAJORITY, repair, inspect))
     script = re.sub(r"^((\S+).*[^&\n])$", r"\1 || echo 'failed: \2'", script, flags=re.MULTILINE)
     documented = sorted(map(int, set(re.findall(r"\b90[0-3]\d\b", script))))
@@ -104,22 +103,12 @@ def test_restore_on_own_host(user: dict[str, str]) -> None:
     assert result.stdout.endswith(expected_output(block))
 
 
-CURL = """\
-import sys, time, urllib.request
-for _ in range(60):  # a person types more slowly than a node starts
-    try:
-        print(urllib.request.urlopen(f"http://{sys.argv[2]}", timeout=60).read().decode())
-        break
-    except OSError:
-        time.sleep(1)
-"""
-"""A replacement for `curl -s ADDRESS` that retries until the node is up."""
+needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 
 
+@needs_curl
 def test_status_page_commands(user: dict[str, str]) -> None:
     script = typed_commands(page("status-page"))
-    assert [line.split()[0] for line in script.splitlines()] == ["kvd", "curl"]
-    script = script.replace("curl", shlex.join([sys.executable, "-c", CURL]))
     result = run("bash", "-c", f"{on_free_ports(script, 9001, 9101)}; kill %1; wait", env=user)
     (numbers,) = [line for line in result.stdout.splitlines() if line.startswith("{")]
     assert json.JSONDecoder().raw_decode(numbers)[0]["version"]
@@ -127,11 +116,10 @@ def test_status_page_commands(user: dict[str, str]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
+@needs_curl
 def test_etcdctl_and_curl(user: dict[str, str]) -> None:
     first, *_ = blocks(page("etcd-api"))
-    kvd, *rest = typed_commands(first).splitlines()
-    ready = "until curl -sf localhost:9101/readyz; do sleep 0.1; done >/dev/null"
-    script = on_free_ports("\n".join((in_background(kvd), ready, *rest)), 9001, 9101)
+    script = on_free_ports(in_background(typed_commands(first)), 9001, 9101)
     result = run("bash", "-c", f"{script}; kill %1; wait", env=user)
     *output, response = result.stdout.splitlines()
     assert output == expected_output(first).splitlines()
@@ -211,10 +199,11 @@ def test_nightly_job_is_retried_only_after_failure(user: dict[str, str]) -> None
     report = '#!/bin/sh\necho report | tee -a reports; [ "$(wc -l < reports)" = 2 ]'
     (home / "report.sh").write_text(report)  # fails on its first run
     (command,) = re.findall(r"(kvctl lock .*)", "".join(blocks(text, "text")))
+    (chmod,) = re.findall(r"`(chmod .*?)`", text)
     hosts = " & ".join([command] * 3)
     with start_node() as address:
         variables = user | {"KVCTL_SERVER": address}
-        result = run("sh", "-c", f"chmod +x *.sh; {hosts} & wait", env=variables, cwd=home)
+        result = run("sh", "-c", f"{chmod}; {hosts} & wait", env=variables, cwd=home)
     assert (result.stdout, result.stderr) == ("report\n" * 2, "")
 
 
@@ -292,7 +281,7 @@ def test_store_testing_examples(tmp_path: Path) -> None:
 def test_hot_keys_can_be_seen(user: dict[str, str]) -> None:
     (block,) = blocks(section(page("hotcache"), "## Example"))
     script = typed_commands(block).replace("-n 1", f"-n 1 --port={free_ports(1)[0]}")
-    script = script.replace("in 1 2 3", "in {1..9}")  # on a busy machine, the lease may be late
+    script = script.replace("in 1 2 3", "in {1..9}")  # as the page says for busy machines
     result = run("bash", "-c", script, cwd=user["HOME"], env=user, stderr=subprocess.STDOUT)
     for line in block.splitlines():
         if line.startswith(("OK", "kvctl:", "SERVER", "key ")):

@@ -84,7 +84,8 @@ def test_changes_left_on_one_node_are_recovered(tmp_path: Path, crashes_as_leade
 
         # Run the documented commands. In the example, `holder` is node 2 and is still running.
         text = section(page("disaster-recovery"), "## Acknowledged writes are missing")
-        commands = typed_commands(text).replace("kill %2", "").replace("node-2", f"node-{holder}")
+        commands = typed_commands(text).replace("kill %2; wait %2", "")
+        commands = commands.replace("node-2", f"node-{holder}")
         environment = ENVIRONMENT | {"KVCTL_SERVER": majority}
         result = run("bash", "-ec", commands, cwd=tmp_path, env=environment)
         assert result.returncode == 0, result
