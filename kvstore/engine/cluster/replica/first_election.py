@@ -79,7 +79,8 @@ class FirstElection:
         """Start an election at once if no other node's vote or promise is needed.
 
         Uncommitted entries may add other voters, so check them first. A leader that was removed may
-        still hold this node's promise, so wait until that has expired.
+        still hold this node's promise, so wait until that has expired. If this node has heard from
+        it since the start, it has made a new promise, and waits for the normal election timeout.
         """
         if state_machine.applied_index < self._start_commit:
             return
@@ -87,7 +88,7 @@ class FirstElection:
         if is_alone and self.is_abstaining and not self._was_always_alone(state_machine):
             return  # `tick` tries again
         self.is_over = True
-        if not is_alone:
+        if not is_alone or self._core.state.lead:
             return
         log = self._core.state.log
         uncommitted = self._core.entries(log.committed + 1, log.last_index)

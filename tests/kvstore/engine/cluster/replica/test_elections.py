@@ -49,6 +49,65 @@ def test_restarted_leader_is_reelected_immediately(seed: int) -> None:
     assert leader.replica.term == term + 1
 
 
+@pytest.mark.parametrize("reject", [False, True])
+def test_only_another_leader_ends_a_promise(*, reject: bool) -> None:
+    """Send a follower every other type of message with a later term, including unknown types."""
+    group, leader = Group.settled(3)
+    voter, rival = group.followers()
+    for kind in set(range(32)) - {raft.MESSAGE_APPEND, raft.MESSAGE_HEARTBEAT}:
+        voter.replica.step(message(kind, voter.id, rival.id, term=leader.term + 1, reject=reject))
+        assert (voter.replica.leader, voter.term) == (leader.id, leader.term), kind
+
+
+@pytest.mark.parametrize("leader_dies", [False, True])
+def test_member_with_later_term_rejoins(*, leader_dies: bool) -> None:
+    """The other follower ignores that term at first, which must not leave the member out."""
+    group, leader = Group.settled(3)
+    voter, rival = group.followers()
+    group.lose(lambda sender, to: {sender, to} == {leader.id, rival.id})
+    group.change(leader, put(b"k"))
+    group.wait_until(lambda: not rival.replica.leader)
+    for to, sender in (rival, voter), (voter, rival):
+        kind = raft.MESSAGE_PRE_VOTE_RESPONSE
+        to.replica.step(message(kind, to.id, sender.id, term=leader.term + 5, reject=True))
+    group.run(3 * ELECTION_TIMEOUT)
+    assert voter.term == leader.term < rival.term
+    if leader_dies:
+        leader.crash()
+    group.heal()
+    start = group.now
+    assert isinstance(group.change(group.settle(), put(b"k")), Commit)
+    assert group.now - start < 5 * ELECTION_TIMEOUT
+
+
+def test_last_voter_keeps_promise_made_after_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A leader that is slow to apply its own removal renews its lease with the restarted voter."""
+    group, old = Group.settled(2)
+    (voter,) = group.followers()
+    group.change(old, put(b"k", b"old"))
+    reader = old.reader()
+
+    def read_for(ticks: int) -> None:
+        for _ in range(ticks):
+            group.run(TICK)
+            assert reader.read_under_lease(b"k") is None or not voter.is_leader
+
+    for _ in range(5):
+        old.get(b"k")
+        read_for(2)
+    monkeypatch.setattr(old.replica, "apply", lambda _entries: None)
+    group.propose_members(old, member_change(raft.CONF_CHANGE_REMOVE_NODE, old.id))
+    read_for(2 * ELECTION_TICKS)
+    voter.crash()
+    voter.start()
+    read_for(ELECTION_TICKS - 1)
+    assert voter.replica.is_only_voter
+    assert reader.read_under_lease(b"k") is not None
+    group.cut_off(old.id)
+    read_for(2 * ELECTION_TICKS + 1)
+    assert voter.is_leader
+
+
 @pytest.mark.parametrize("removed", [1, 2])
 def test_last_voter_waits_for_removed_leaders_lease(
     removed: int, monkeypatch: pytest.MonkeyPatch
