@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import etcd_pb2 as pb
@@ -27,6 +26,19 @@ WARNING_SHARE: Final = 0.8
 """The share of its quota from which etcd counts as nearly full."""
 
 
+class RetryLog:
+    """The log of background work that is retried forever. It warns at most once a minute."""
+
+    def __init__(self, work: str) -> None:
+        self._work, self._quiet_until = work, 0.0
+
+    def record(self, error: Exception) -> None:
+        """Report a failed attempt."""
+        if (now := asyncio.get_running_loop().time()) >= self._quiet_until:
+            self._quiet_until = now + 60
+            log.warning("cannot %s: %s", self._work, error)
+
+
 class EtcdMonitor:
     """The newest numbers of the member in use. `size` is in bytes, and `warning` is about that."""
 
@@ -37,6 +49,7 @@ class EtcdMonitor:
         self.problem = ""
         """Why etcd cannot be used, or "" while it has a leader."""
         self.alarms: tuple[kv.kv_alarm, ...] = ()
+        self._retry_log = RetryLog("read etcd's alarms")
         self._leader_time = self._now()
 
     def seconds_unchanged(self) -> float:
@@ -89,7 +102,9 @@ class EtcdMonitor:
                 log.warning("%s", warning)
         self.warning = warning
         if self._client.is_status_denied:
-            with suppress(NodeError):
+            try:
                 reply = await self._client.call(ALARM, pb.AlarmRequest(), deadline)
                 names = {f"alarm:{pb.AlarmType.Name(member.alarm)}" for member in reply.alarms}
                 self._set_alarms(sorted(names))
+            except NodeError as error:
+                self._retry_log.record(error)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import STEP_TIMEOUT, PeerConnection
 from kvstore.engine.cluster.peers.handshake import ClusterKeyMismatchError, HandshakeError
+from kvstore.engine.interface import start_background_task
 from rpcgen_py import parse_address
 from rpcgen_py.errors import RpcError, XdrError
 
@@ -97,9 +98,7 @@ class _Discovery:
 
     def _start_query(self, address: str, node_id: int) -> None:
         self._queried_addresses.add(address)
-        self._tasks.append(
-            asyncio.get_running_loop().create_task(self._query_repeatedly(address, node_id))
-        )
+        self._tasks.append(start_background_task(self._query_repeatedly(address, node_id)))
 
     async def _query_repeatedly(self, address: str, node_id: int) -> None:
         while True:
@@ -373,8 +372,7 @@ class SeedSearch:
 
     def start(self) -> None:
         """Start the search in the running event loop."""
-        loop = asyncio.get_running_loop()
-        self._tasks = [loop.create_task(self._search(address)) for address in self._addresses]
+        self._tasks = [start_background_task(self._search(address)) for address in self._addresses]
 
     async def stop(self) -> None:
         """Stop the search."""
