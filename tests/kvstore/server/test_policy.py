@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -243,19 +244,25 @@ def test_password_is_hashed_and_stays_out_of_logs(node: Kvd, file: Path) -> None
 
 
 def test_lost_reply_is_reported_as_unknown(tmp_path: Path) -> None:
+    procedure = admin.ADMIN_V1.ADMIN_POLICY_SET.number
     (file := tmp_path / "policy").write_text(APP)
     with (
         Kvd(tmp_path / "node") as node,
         InterruptingRelay(node.port, admin.ADMIN_V1.program) as relay,
     ):
         for words, text in (("set", str(file)), APP), (("edit",), APP.replace("app", "web")):
-            relay.interrupt_call(admin.ADMIN_V1.ADMIN_POLICY_SET.number, is_executed=True)
+            relay.interrupt_call(procedure, is_executed=True)
             server, editor = f"127.0.0.1:{relay.port}", "sed -i s/app/web/"
             result = kvctl("policy", *words, server=server, VISUAL=editor, TMPDIR=str(tmp_path))
             assert result.returncode == ExitCode.UNAVAILABLE, result.stderr
             assert b"may have happened" in result.stderr
             assert node.ctl("policy", "show").decode() == text
-    assert b"your text is in" in result.stderr
+        assert b"your text is in" in result.stderr
+        pid_file = tmp_path / "pid"
+        editor = f"sh -c 'echo $PPID > {pid_file}; echo >> $0'"
+        relay.interrupt_call(procedure, lambda: os.kill(int(pid_file.read_text()), signal.SIGINT))
+        result = kvctl("policy", "edit", server=server, VISUAL=editor, TMPDIR=str(tmp_path))
+        assert b"the policy may have changed; your text is in" in result.stderr
 
 
 def test_missing_policy_is_reported(tmp_path: Path) -> None:
