@@ -68,10 +68,16 @@ def test_channel_server_notices_departure(
             wait_until(lambda: service.seen)
             assert not service.has_left.wait(0.02)
             client.send(SILENT, b"last")
-        assert service.has_left.wait(TIMEOUT)
+        if way == b"disconnect":  # its cleanup must follow the client's last call
+            assert not service.has_left.wait(0.05)
+        else:
+            assert service.has_left.wait(TIMEOUT)
         served.result(TIMEOUT)
         server.serve_next(TIMEOUT)
         assert service.seen == [way, b"last"]
+        with pytest.raises(TimeoutError):
+            server.serve_next(0.01)
+        assert service.has_left.is_set()
 
 
 def test_closing_test_connection_cancels_calls() -> None:
