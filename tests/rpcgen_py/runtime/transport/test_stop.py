@@ -64,6 +64,20 @@ def test_main_thread_waits_for_stop(at: str, main: str, stopper: str) -> None:
         assert [call.result() for call in calls] == [b"x"] * call_count
 
 
+def test_coroutine_that_stops_server_outlasts_the_grace(at: str) -> None:
+    class StoppingService(AsyncService):
+        async def ECHO(self, arg: bytes, context: Context) -> bytes:
+            await server.stop(0.01)
+            return arg
+
+    server, service = AsyncServer(), StoppingService()
+    server.add(service)
+    with background() as loop, connect(loop.run(server.listen(at))) as client:
+        client.send(HOLD, b"x")
+        assert client.submit(ECHO, b"x").result() == b"x"
+        loop.run(server.serve_forever())
+
+
 def test_coroutine_that_stops_server_replies_last(at: str) -> None:
     class StoppingService(AsyncService):
         async def ECHO(self, arg: bytes, context: Context) -> bytes:
