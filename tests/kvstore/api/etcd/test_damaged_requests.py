@@ -11,7 +11,7 @@ from h2.connection import H2Connection
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
-from kvstore.mvcc.command_results import PutDone
+from kvstore.mvcc.state_machine import StateMachine
 from kvstore.service.kv_service import KvService
 from kvstore.service.watches import Watches
 from tests.kvstore.api.etcd.fake_api import serving_api
@@ -20,6 +20,7 @@ from tests.kvstore.api.etcd.nodes import encode
 from tests.kvstore.api.http.client import holds_nothing, send
 from tests.kvstore.api.http.http2_client import connect_http2
 from tests.kvstore.cluster import eventually
+from tests.kvstore.mvcc.state_machines import apply
 from tests.kvstore.service.fake_node import ITEM, FakeNode
 
 SEEDS = 400
@@ -94,7 +95,8 @@ async def test_damaged_requests_leave_nothing_behind(
     make_requests: Callable[[], bytes], caplog: pytest.LogCaptureFixture
 ) -> None:
     node = FakeNode()
-    node.result = PutDone(revision=7, previous=None)  # returned for every change
+    state_machine = StateMachine()
+    node.result = lambda command: apply(state_machine, command.change)
     service = KvService(node)
 
     async def send_damaged(port: int, seed: int) -> None:
