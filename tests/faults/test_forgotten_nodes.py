@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from tests.faults.clients import TIMEOUT
+from tests.faults.clients import TIMEOUT, Recorder
 from tests.faults.load import Load
 from tests.kvstore.cluster import Cluster, Kvd
 
@@ -32,6 +32,15 @@ def create_successor(old: Cluster, directory: Path, size: int) -> Cluster:
     return new
 
 
+class SerializableFirst(Recorder):
+    """A client whose first call needs no leader."""
+
+    def _step(self, store: kvstore.Store) -> None:
+        if not self._sent:
+            self._guess(store, "old")
+        super()._step(store)
+
+
 @pytest.mark.parametrize("size", [1, 2])
 def test_node_of_abandoned_cluster_is_ignored(tmp_path: Path, size: int) -> None:
     with Cluster(tmp_path / "old") as old:
@@ -48,7 +57,8 @@ def test_node_of_abandoned_cluster_is_ignored(tmp_path: Path, size: int) -> None
             time.sleep(MAX_ELECTION_TIMEOUT)
             old_leader.resume()
             # The old leader still thinks it leads. It calls the new nodes, and clients call it.
-            with Load(f"{old_leader.server},{new.servers}") as load:
+            kinds = [SerializableFirst, *[Recorder] * 3]
+            with Load(f"{old_leader.server},{new.servers}", clients=0, others=kinds) as load:
                 time.sleep(MAX_ELECTION_TIMEOUT)
                 load.wait_for_progress()
                 old_leader.kill()

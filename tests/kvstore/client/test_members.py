@@ -7,7 +7,7 @@ import gc
 import random
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from types import SimpleNamespace
 from typing import Any
 from weakref import WeakSet
@@ -210,6 +210,28 @@ def test_serializable_reader_keeps_to_its_cluster(
         assert store.get("k", consistency="serializable") is not None
         cluster.stop(first)
         assert store.get("k", consistency="serializable") is not None
+
+
+@pytest.mark.usefixtures("short_pauses")
+@pytest.mark.parametrize("proof", [None, "write", "status"])
+def test_reader_leaves_only_a_cluster_that_never_had_a_quorum(
+    cluster: Cluster,
+    connect: Callable[..., Any],
+    monkeypatch: pytest.MonkeyPatch,
+    proof: str | None,
+) -> None:
+    monkeypatch.setattr(members, "STEP_DOWN_TIME", 0.0 if proof == "status" else 3600.0)
+    with Cluster(size=1, cluster_id=8) as first:
+        first.nodes[0].engine.age_ms = kv.KV_AGE_UNKNOWN
+        with connect(f"{first.servers},{cluster.servers}") as store:
+            store.get("k", consistency="serializable")
+            wait_for_refresh(first)
+            if proof == "write":
+                store.put("k", "first")
+            first.leader = None
+            with pytest.raises(KvError) if proof else nullcontext():
+                store.put("k", "second", timeout=0.3 if proof else 30)
+    assert cluster.state_machine.keys == (0 if proof else 1)
 
 
 async def test_concurrent_first_calls_agree_on_a_cluster(cluster: Cluster) -> None:
