@@ -36,7 +36,7 @@ class RetryLog:
         """Report a failed attempt."""
         if (now := asyncio.get_running_loop().time()) >= self._quiet_until:
             self._quiet_until = now + 60
-            log.warning("cannot %s: %s", self._work, error)
+            log.warning("cannot %s: %s; retrying", self._work, error)
 
 
 class EtcdMonitor:
