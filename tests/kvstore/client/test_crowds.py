@@ -119,7 +119,8 @@ async def one_lock(caller: Caller) -> None:
 
 async def elections(caller: Caller) -> None:
     election = caller.store.election(caller.key)
-    async with election.campaign("first", ttl=SHORT_TTL) as held:
+    # `proclaim` fails once a renewal is late, so give renewals as much time as other calls.
+    async with election.campaign("first", ttl=2 * TIMEOUT) as held:
         await held.proclaim("second")
         assert (await election.leader()).value == b"second"
         assert (await anext(election.observe())).value == b"second"
