@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 
 import kvstore
@@ -10,3 +11,12 @@ import rpcgen_py
 CODE = tuple(package.__path__[0] for package in (kvstore, rpcgen_py))
 
 IS_SOAK = settings.get_current_profile_name() == "soak"
+
+ignore_dropped_interrupt = pytest.mark.filterwarnings(
+    r"ignore:(?s).*\nKeyboardInterrupt\n:pytest.PytestUnraisableExceptionWarning"
+)
+"""Python drops Ctrl-C in a finalizer. Match the exception, since the wording varies."""
+
+
+def interrupt() -> None:
+    raise KeyboardInterrupt

@@ -20,7 +20,7 @@ import pytest
 import kvstore
 from kvstore import KvError
 from tests.breakpoints import run_with_breakpoints
-from tests.kvstore.client.interruptions import CODE, IS_SOAK
+from tests.kvstore.client.interruptions import CODE, IS_SOAK, ignore_dropped_interrupt, interrupt
 from tests.kvstore.contract.conftest import Nodes
 
 pytestmark = pytest.mark.never_retried
@@ -124,12 +124,8 @@ async def test_cancelled_write_is_atomic(nodes: Nodes, store: Any, name: str, ki
                 trial.check(kind, None)
 
 
-def interrupt() -> None:
-    raise KeyboardInterrupt
-
-
 @pytest.mark.filterwarnings("ignore:unclosed")  # a socket or connection with no owner yet
-@pytest.mark.filterwarnings("ignore:Exception ignored in")  # Python drops Ctrl-C in finalizers
+@ignore_dropped_interrupt
 @pytest.mark.parametrize("kind", RESULTS)
 def test_interrupted_write_is_atomic(nodes: Nodes, store: Any, name: str, kind: str) -> None:
     def write_once() -> None:
