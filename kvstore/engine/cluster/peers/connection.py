@@ -24,7 +24,6 @@ from rpcgen_py.lowlevel import ClientCore, ClientProtocol, connect_stream, open_
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kvstore.engine.cluster.peers.handshake import HandshakeRules
     from rpcgen_py import Address, Procedure
     from rpcgen_py.lowlevel import PendingCall, TlsContexts
 
@@ -95,21 +94,21 @@ class PeerConnection:
         return connection
 
     async def handshake(
-        self, rules: HandshakeRules, node_id: int, seconds: float, *, has_quorum: bool = False
+        self, local_hello: raft.hello, node_id: int = 0, listener: raft.hello | None = None
     ) -> raft.hello_answer:
         """Perform the handshake, and return the other node's reply.
 
-        `node_id` is the expected id, 0 for any. `has_quorum` tells the other node that a majority
-        of this node's cluster follows a leader. Raises `HandshakeError`, `RpcError`, `XdrError`.
+        `node_id` is the expected id, 0 for any. Without a `listener` (see `Initiator`), this is a
+        probe. Raises `HandshakeError`, `RpcError`, `XdrError`.
         """
-        local_hello = rules.hello(has_quorum=has_quorum)
-        initiator = Initiator(self._key, local_hello, node_id=node_id)
+        initiator = Initiator(self._key, local_hello, node_id=node_id, listener=listener)
         try:
-            reply = await self.call(PROCEDURES["RAFT_HELLO"], local_hello, seconds)
+            reply = await self.call(PROCEDURES["RAFT_HELLO"], local_hello, STEP_TIMEOUT)
         except AuthError:
             raise HandshakeError("it uses TLS, but this node does not: add --tls-cert") from None
         proof = initiator.verify_responder(reply)
-        return initiator.verify_result(await self.call(PROCEDURES["RAFT_PROVE"], proof, seconds))
+        result = await self.call(PROCEDURES["RAFT_PROVE"], proof, STEP_TIMEOUT)
+        return initiator.verify_result(result)
 
     @property
     def unsent(self) -> int:

@@ -119,7 +119,7 @@ class _Discovery:
         try:
             while True:
                 # Accept any node here: `decide` checks it, and can explain a problem.
-                reply = await connection.handshake(self._rules, node_id=0, seconds=STEP_TIMEOUT)
+                reply = await connection.handshake(self._rules.hello())
                 peer_reply = PeerReply(reply.code, reply.message, reply.hello)
                 self._update_status(address, PeerStatus(peer_reply, problem="", node_id=node_id))
                 await asyncio.sleep(self._retry_interval)
@@ -350,7 +350,7 @@ _SEED_RETRY_INTERVAL: Final = 1.0
 
 
 class SeedSearch:
-    """A search for members at `addresses`. It calls `on_found` with each hello and its address."""
+    """A search for members at `addresses`. It calls `on_found` with each hello."""
 
     def __init__(
         self,
@@ -359,7 +359,7 @@ class SeedSearch:
         credentials: PeerCredentials,
         *,
         is_connected: Callable[[int], bool],
-        on_found: Callable[[raft.hello, str], None],
+        on_found: Callable[[raft.hello], None],
         warn: Callable[[str], None],
     ) -> None:
         self._addresses = tuple(addresses)
@@ -397,7 +397,7 @@ class SeedSearch:
             server_address = parse_address(address)
             connection = await PeerConnection.open(server_address, self._credentials, STEP_TIMEOUT)
             try:
-                reply = await connection.handshake(self._rules, node_id=0, seconds=STEP_TIMEOUT)
+                reply = await connection.handshake(self._rules.hello())
             finally:
                 await connection.close()
         except (OSError, RpcError, XdrError, HandshakeError):
@@ -405,10 +405,8 @@ class SeedSearch:
         hello = reply.hello
         if self._rules.is_self(hello):
             return hello.node
-        # If a member rejects this node, the channel to it finds out whether this node was removed.
-        is_cluster_reply = reply.code in {raft.HELLO_OK, raft.HELLO_NOT_A_MEMBER}
-        if is_cluster_reply and hello.cluster_id == self._rules.cluster_id:
-            self._on_found(hello, address)
+        if self._rules.should_connect(reply):
+            self._on_found(hello)
             return hello.node
         if hello.cluster_id != self._rules.cluster_id and not _is_reading_log(reply):
             self._warn_of_other_cluster(hello, address)

@@ -10,6 +10,12 @@ Each HMAC covers both hellos, with their nonces, node ids, directory ids and inc
 makes it useless on another connection, for another node, or in the other direction. Later messages
 are not signed: without TLS, an attacker who can modify packets can hijack a connection.
 
+Any user of a host can listen at a free port, and relay the handshake to a real node. So the caller
+sends the HMAC "caller" only to an incarnation (one run of a node's process) that had advertised the
+address before the caller connected. That process has held the port all along, so nobody else can
+have accepted the connection. Any other handshake is a *probe*, with the HMAC "prober": the nodes
+get each other's hellos and the result, but neither uses the connection for anything else.
+
 `Initiator` and `Responder` implement the two sides. `HandshakeRules` creates the hellos, and
 decides which nodes to accept.
 """
@@ -31,6 +37,7 @@ if TYPE_CHECKING:
 
 _CALLED_LABEL: Final = b"sunrpc-kv called"
 _CALLER_LABEL: Final = b"sunrpc-kv caller"
+_PROBER_LABEL: Final = b"sunrpc-kv prober"
 _RESULT_LABEL: Final = b"sunrpc-kv judged"
 """Domain separation labels, so that no HMAC can be used in place of another."""
 
@@ -57,15 +64,26 @@ def _pack_int(code: int) -> bytes:
     return code.to_bytes(4, signed=True)
 
 
+def _pack_text(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
+
+
 class Initiator:
     """The calling side of one connection. `node_id` is the expected id, 0 for any."""
 
-    def __init__(self, key: bytes, local_hello: hello, *, node_id: int = 0) -> None:
-        """Start with `local_hello`, whose nonce must be fresh."""
+    def __init__(
+        self, key: bytes, local_hello: hello, *, node_id: int = 0, listener: hello | None = None
+    ) -> None:
+        """Start with `local_hello`, whose nonce must be fresh.
+
+        `listener` is a hello that advertised the address before the connection was opened. Unless
+        its sender replies, the handshake is a probe.
+        """
         self._key = key
         self._local_hello = local_hello.to_xdr()
         self._cluster_id = local_hello.cluster_id
         self._node_id = node_id
+        self._listener = listener
         self._peer_hello: hello | None = None
 
     def verify_responder(self, reply: hello_answer) -> hello_proof:
@@ -82,7 +100,8 @@ class Initiator:
         if self._node_id and reply.hello.node != self._node_id and not is_other_cluster:
             raise NodeMismatchError(f"it is node {reply.hello.node}, not node {self._node_id}")
         self._peer_hello = reply.hello
-        return raft.hello_proof(_mac(self._key, _CALLER_LABEL, self._local_hello, peer_hello))
+        label = _CALLER_LABEL if is_same_incarnation(reply.hello, self._listener) else _PROBER_LABEL
+        return raft.hello_proof(_mac(self._key, label, self._local_hello, peer_hello))
 
     def verify_result(self, reply: hello_answer) -> hello_answer:
         """Check and return the result of the handshake. Raises `HandshakeError`.
@@ -94,13 +113,19 @@ class Initiator:
             raise HandshakeError("it sent a result before the handshake")
         latest_hello = reply.hello
         parts = _pack_int(reply.code), self._local_hello, peer_hello.to_xdr(), latest_hello.to_xdr()
-        if not hmac.compare_digest(_mac(self._key, _RESULT_LABEL, *parts), reply.hmac):
+        signature = _mac(self._key, _RESULT_LABEL, *parts, _pack_text(reply.message))
+        if not hmac.compare_digest(signature, reply.hmac):
             raise ClusterKeyMismatchError(KEY_MISMATCH)
-        if _identity_of(latest_hello) != _identity_of(peer_hello):
+        if not is_same_incarnation(latest_hello, peer_hello):
             raise NodeMismatchError(
                 f"node {peer_hello.node} became node {latest_hello.node} on one connection"
             )
         return reply
+
+
+def is_same_incarnation(peer: hello, other: hello | None) -> bool:
+    """Return whether two hellos come from the same run of a node's process."""
+    return other is not None and _identity_of(peer) == _identity_of(other)
 
 
 def _identity_of(peer: hello) -> tuple[int, bytes, int]:
@@ -124,16 +149,13 @@ class Responder:
         """The last hello, until the caller tries to prove that it holds the key."""
         self._verified_hello: _ReceivedHello | None = None
         """The last hello, once the caller has proved that it holds the key."""
+        self.caller: hello | None = None
+        """The hello of the node at the other end, even if it is rejected. None after a probe."""
         self.peer: hello | None = None
-
-    @property
-    def caller(self) -> hello | None:
-        """The hello of a caller that has proved its identity, whether it was accepted or not."""
-        return None if self._verified_hello is None else self._verified_hello.caller_hello
 
     def reply_to_hello(self, caller_hello: hello, local_hello: hello) -> hello_answer:
         """Return the reply to a hello, with this node's own hello. This restarts the handshake."""
-        self.peer = self._verified_hello = None
+        self.peer = self.caller = self._verified_hello = None
         packed = caller_hello.to_xdr(), local_hello.to_xdr()
         self._pending_hello = _ReceivedHello(caller_hello, *packed)
         signature = _mac(self._key, _CALLED_LABEL, _pack_int(raft.HELLO_OK), *packed)
@@ -145,7 +167,9 @@ class Responder:
         if pending_hello is None:
             return None
         caller_hello, *packed = pending_hello
-        if not hmac.compare_digest(_mac(self._key, _CALLER_LABEL, *packed), proof.hmac):
+        if hmac.compare_digest(_mac(self._key, _CALLER_LABEL, *packed), proof.hmac):
+            self.caller = caller_hello
+        elif not hmac.compare_digest(_mac(self._key, _PROBER_LABEL, *packed), proof.hmac):
             return None
         self._verified_hello = pending_hello
         return caller_hello
@@ -155,17 +179,17 @@ class Responder:
     ) -> hello_answer:
         """Return the signed result for `caller_hello`; HELLO_OK opens the connection.
 
-        The connection stays unusable if another hello has arrived since, or if this node does not
-        belong to a cluster yet. `local_hello` is this node's current hello.
+        The connection stays unusable after a probe, if another hello has arrived since, or if this
+        node does not belong to a cluster yet. `local_hello` is this node's current hello.
         """
         verified_hello = self._verified_hello
         signature = bytes(raft.HMAC_SIZE)  # invalid, unless the caller has proved this hello
         if verified_hello is not None and verified_hello.caller_hello is caller_hello:
             _, *packed = verified_hello
-            parts = _pack_int(code), *packed, local_hello.to_xdr()
+            parts = _pack_int(code), *packed, local_hello.to_xdr(), _pack_text(message)
             signature = _mac(self._key, _RESULT_LABEL, *parts)
             if code == raft.HELLO_OK and local_hello.cluster_id:
-                self.peer = caller_hello
+                self.peer = self.caller
         return raft.hello_answer(code=code, message=message, hello=local_hello, hmac=signature)
 
 
@@ -297,6 +321,14 @@ class HandshakeRules:
             self.local_info.node,
             self.local_info.directory_id,
         )
+
+    def should_connect(self, reply: hello_answer) -> bool:
+        """Return whether a probe has found a member that this node has a reason to call.
+
+        If a member says that this node is none, this node asks it whether it was removed.
+        """
+        is_cluster_reply = reply.code in {raft.HELLO_OK, raft.HELLO_NOT_A_MEMBER}
+        return is_cluster_reply and reply.hello.cluster_id == self.cluster_id
 
     def is_claimed(self, hello: raft.hello) -> bool:
         """Return True if the caller's cluster has had a member at the address of this node.

@@ -18,6 +18,7 @@ from kvstore.engine.cluster.peers.handshake import (
     RESTORED_SEPARATELY,
     STILL_STARTING,
     HandshakeError,
+    is_same_incarnation,
 )
 from rpcgen_py import parse_address
 from rpcgen_py.errors import NotSentError, ReplyError, RpcError, XdrError
@@ -43,6 +44,7 @@ class ChannelContext(NamedTuple):
 
     `address` returns a node's address, or "" if it is unknown. `warn` gets problems that only an
     operator can solve, and `on_membership` the members according to a node that rejects this one.
+    `on_found` gets the hello of a member that has replied to a probe.
     """
 
     local_node: NodeInterface
@@ -52,6 +54,7 @@ class ChannelContext(NamedTuple):
     address: Callable[[int], str]
     warn: Callable[[str], None]
     on_membership: Callable[[raft.membership], None]
+    on_found: Callable[[raft.hello], None]
 
 
 class MemberLink:
@@ -124,6 +127,7 @@ class MemberChannel:
         """A message if a node of another cluster uses the member's address."""
         self._context = context
         self._node_id = node_id
+        self._last_hello: raft.hello | None = None
         self._connected = asyncio.Event()
         self._retry_requested = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(self._stay_connected())
@@ -181,6 +185,7 @@ class MemberChannel:
     async def _connect_once(self) -> bool:
         """Connect, and wait until the connection is lost. Return False if the handshake failed.
 
+        The first connection to an incarnation is only a probe, which the next one follows at once.
         Raises `OSError`, `ValueError`, `RpcError`, `XdrError`, `HandshakeError`.
         """
         context = self._context
@@ -188,19 +193,24 @@ class MemberChannel:
         if not address:
             self._set_problem("its address is not known")
             return False
+        last_hello = self._last_hello
+        listener = last_hello if last_hello and last_hello.address == address else None
         connection = await PeerConnection.open(
             parse_address(address), context.credentials, STEP_TIMEOUT
         )
         try:
-            reply = await connection.handshake(context.rules, self._node_id, STEP_TIMEOUT)
-            if not self._accept(reply):
-                if reply.code == raft.HELLO_NOT_A_MEMBER:
+            reply = await connection.handshake(context.rules.hello(), self._node_id, listener)
+            self._last_hello = reply.hello
+            is_probe = not is_same_incarnation(reply.hello, listener)
+            if is_probe and context.rules.should_connect(reply):
+                context.on_found(reply.hello)
+                self.reconnect()
+            if not self._accept(reply) or is_probe:
+                if reply.code == raft.HELLO_NOT_A_MEMBER and not is_probe:
                     context.on_membership(await connection.call(_MEMBERSHIP, None, STEP_TIMEOUT))
                 if self.cluster_id_mismatch and await context.local_node.has_quorum(STEP_TIMEOUT):
                     # `has_quorum` tells a stray cluster at this member's address to stop.
-                    await connection.handshake(
-                        context.rules, self._node_id, STEP_TIMEOUT, has_quorum=True
-                    )
+                    await connection.handshake(context.rules.hello(has_quorum=True), self._node_id)
                 return False
             result = await context.gossip.check_incarnation(reply.hello)
             if result.code != raft.HELLO_OK:

@@ -100,7 +100,8 @@ class RaftService(raft.RAFT_V1AsyncServer):
                 hello=self._rules.hello(),
                 hmac=bytes(raft.HMAC_SIZE),
             )
-        context.state[TRUSTED] = True  # so that a crowd of clients cannot cut the members off
+        if responder.caller is not None:
+            context.state[TRUSTED] = True  # so that a crowd of clients cannot cut the members off
         if self._peers is not None and self._rules.is_claimed(hello):
             self._peers.on_address_claimed(hello)
         if self._node is not None and self._rules.must_yield(hello):

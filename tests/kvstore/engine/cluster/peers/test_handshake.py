@@ -60,7 +60,8 @@ def do_handshake(
     latest_hello: raft.hello,
 ) -> tuple[Responder, list[bytes]]:
     """Perform a whole handshake. Return the responder, and the HMACs that were sent."""
-    initiator, responder = Initiator(caller_key, caller_hello), Responder(called_key)
+    initiator = Initiator(caller_key, caller_hello, listener=called_hello)
+    responder = Responder(called_key)
     reply = responder.reply_to_hello(caller_hello, called_hello)
     proof = initiator.verify_responder(reply)
     assert responder.peer is None
@@ -180,6 +181,8 @@ def test_modified_result_is_rejected(
     assert initiator.verify_result(result).code == code
     with pytest.raises(ClusterKeyMismatchError):
         initiator.verify_result(structs.replace(result, code=raft.HELLO_OK))
+    with pytest.raises(ClusterKeyMismatchError):
+        initiator.verify_result(structs.replace(result, message="wipe the node \udcff"))
 
 
 @given(KEYS, HELLOS, HELLOS, U64)
@@ -234,12 +237,12 @@ def test_hmacs_match_specification() -> None:
         )
         for node in (1, 2)
     )
-    initiator, responder = Initiator(key, caller_hello), Responder(key)
+    initiator, responder = Initiator(key, caller_hello, listener=called_hello), Responder(key)
     reply = responder.reply_to_hello(caller_hello, called_hello)
     proof = initiator.verify_responder(reply)
     verified_hello = responder.verify_proof(proof)
     assert verified_hello is not None
-    result = responder.sign_result(verified_hello, raft.HELLO_WAIT, "", called_hello)
+    result = responder.sign_result(verified_hello, raft.HELLO_WAIT, "wait", called_hello)
 
     def mac(text: bytes) -> bytes:
         return hmac.new(key, text, hashlib.sha256).digest()
@@ -247,8 +250,11 @@ def test_hmacs_match_specification() -> None:
     hellos = caller_hello.to_xdr() + called_hello.to_xdr()
     assert reply.hmac == mac(b"sunrpc-kv called" + bytes(4) + hellos)
     assert proof.hmac == mac(b"sunrpc-kv caller" + hellos)
+    probe = Initiator(key, caller_hello).verify_responder(reply)
+    assert probe.hmac == mac(b"sunrpc-kv prober" + hellos)
     wait_code = b"\0\0\0\6"  # HELLO_WAIT
-    assert result.hmac == mac(b"sunrpc-kv judged" + wait_code + hellos + called_hello.to_xdr())
+    signed_parts = wait_code + hellos + called_hello.to_xdr() + b"wait"
+    assert result.hmac == mac(b"sunrpc-kv judged" + signed_parts)
 
 
 CREATE_KEY = (
@@ -349,7 +355,8 @@ async def test_caller_from_another_cluster_is_rejected() -> None:
     first.rules.join_cluster(CLUSTER + 1, lambda: {info.node: info for info in infos})
     address = parse_address(f"localhost:{second.port}")
     connection = await PeerConnection.open(address, PeerCredentials(KEY), seconds=5)
-    assert (await connection.handshake(first.rules, node_id=2, seconds=5)).code == raft.HELLO_OK
+    reply = await connection.handshake(first.rules.hello(), 2, listener=second.rules.hello())
+    assert reply.code == raft.HELLO_OK
     second.join(CLUSTER, *infos)
     assert connection.post(PROCEDURES["RAFT_MESSAGE"], message(2).to_xdr())
     health_check = PROCEDURES["RAFT_HEALTH_CHECK"]
