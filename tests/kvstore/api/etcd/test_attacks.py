@@ -24,7 +24,7 @@ from tests.machine import require
 pytestmark = pytest.mark.slow
 
 MAX_GROWTH = {"stranger": 50 << 20, "tenant": 300 << 20}
-"""Bytes by which the leader may grow. docs/rpc/security.md has these numbers."""
+"""Bytes by which the leader may grow. SECURITY.md has these numbers."""
 
 PUTS_AFTERWARDS = 30
 """Puts after the attacker has sent everything. Each lets the leader work on it for a while."""
