@@ -75,7 +75,8 @@ def main() -> None:
 
         exit_unsupported_system("kvstore.testing", "Linux", feature="a node")
     from kvstore.local_cluster import cluster
-    from kvstore.local_cluster.directory import ClusterDirectory, ClusterError
+    from kvstore.local_cluster.directory import ClusterDirectory
+    from kvstore.local_cluster.errors import ClusterError
 
     with TemporaryDirectory(prefix="kvstore-") as path:
         directory = ClusterDirectory(Path(path) / "cluster")

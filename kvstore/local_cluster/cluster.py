@@ -21,7 +21,8 @@ from kvstore.client.sync_driver import FlowDriver
 from kvstore.cluster_key import ClusterKeyError, default_key_file, read_key
 from kvstore.errors import KvError
 from kvstore.local_cluster.cluster_file import NO_RPCBIND_MARKER
-from kvstore.local_cluster.directory import ClusterError, ClusterMismatchError, create_certificates
+from kvstore.local_cluster.directory import create_certificates
+from kvstore.local_cluster.errors import ClusterError, ClusterMismatchError
 from kvstore.local_cluster.stale_entries import clean_up_after
 from kvstore.service.status import STATUS_PAGE
 from rpcgen_py import Address

@@ -46,6 +46,7 @@ from kvstore.local_cluster.cluster_file import (
     read_ports,
     write_ports,
 )
+from kvstore.local_cluster.errors import ClusterError, ClusterMismatchError
 from kvstore.local_cluster.processes import cluster_directory_of, running_clusters
 from kvstore.storage.directory import FILE_NAMES, IDENTITY, DirectoryLock
 from kvstore.storage.errors import DirectoryLockedError, directory_error_message
@@ -79,14 +80,6 @@ _RESERVED_NAME: Final = re.compile(rf"node-\d+|{TLS_DIRECTORY}|{IDENTITY}")
 
 _KILL_TIMEOUT: Final = 60.0
 """Seconds for a killed process to end. It still needs a CPU, and its writes must finish."""
-
-
-class ClusterError(Exception):
-    """The error for a failed operation on a local cluster. The message says what to do."""
-
-
-class ClusterMismatchError(ClusterError):
-    """The error for a directory that contains a cluster with other options, or other data."""
 
 
 def default_directory() -> Path | None:
