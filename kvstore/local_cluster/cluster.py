@@ -257,7 +257,7 @@ def launch(
     node: LocalNode, sockets: Sequence[socket], peers: Iterable[LocalNode], options: StartOptions
 ) -> None:
     """Start a node that serves these sockets. Raises `ClusterError`."""
-    node.directory.mkdir(exist_ok=True)
+    node.directory.mkdir(mode=0o700, exist_ok=True)
     command = [
         *options.under,
         kvd_program(),

@@ -23,6 +23,7 @@ import fcntl
 import os
 import re
 import signal
+import stat
 import subprocess
 import time
 from contextlib import contextmanager, suppress
@@ -53,6 +54,7 @@ from kvstore.storage.errors import DirectoryLockedError, directory_error_message
 from kvstore.storage.preallocator import SPARE_NAME
 from kvstore.storage.segment_format import segment_number
 from kvstore.storage.snapshots import is_snapshot_file
+from kvstore.storage.vfs import OsVfs
 from rpcgen_py import TlsOptions
 
 if TYPE_CHECKING:
@@ -107,7 +109,8 @@ class ClusterDirectory:
         is_reported = False
         while True:
             try:  # each time, because `remove` deletes both
-                self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
+                OsVfs().make_directory(self.path)
+                self._check_private()
                 file = (self.path / "lock").open("ab")
             except OSError as error:
                 raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
@@ -124,6 +127,18 @@ class ClusterDirectory:
                 is_reported = True
             time.sleep(0.05)
 
+    def _check_private(self) -> None:
+        """Raise `ClusterError` if another user could plant links, ports or pids here.
+
+        Raises `OSError` if the directory is missing, because anyone might create it next.
+        """
+        _check_path(self.path)
+        # Others may have left these while the directory was still open to them.
+        for path in self.path.iterdir():
+            if _RESERVED_NAME.fullmatch(path.name) or path.name in {CLUSTER_FILE, "lock"}:
+                with suppress(FileNotFoundError):  # another kvctl is wiping the cluster
+                    _check_path(path)
+
     def exists(self) -> bool:
         """Return whether there is a cluster."""
         return self._cluster_file.exists()
@@ -139,6 +154,7 @@ class ClusterDirectory:
         Raises `ClusterError` if there is none, or if it was moved here and still runs.
         """
         try:
+            self._check_private()
             nodes = [self._node(node_id, port) for node_id, port in read_ports(self.path).items()]
         except FileNotFoundError:
             if orphans := self.orphans():
@@ -146,6 +162,8 @@ class ClusterDirectory:
             raise ClusterError(
                 f"{self.path}: no cluster there; create one with kvctl cluster start"
             ) from None
+        except OSError as error:
+            raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
         except (ValueError, KeyError, TypeError):
             raise ClusterError(
                 f"{self._cluster_file}: damaged, or not written by kvctl. If this is a local "
@@ -183,7 +201,7 @@ class ClusterDirectory:
         nodes = [self._node(node_id, port) for node_id, port in enumerate(ports, 1)]
         self.save(nodes)
         for node in nodes:
-            node.directory.mkdir()
+            node.directory.mkdir(mode=0o700)
         return nodes
 
     def save(self, nodes: Sequence[LocalNode]) -> None:
@@ -220,6 +238,30 @@ class ClusterDirectory:
         if not (isinstance(node_id, int) and isinstance(port, int)):
             raise TypeError(node_id, port)
         return LocalNode(node_id, port, self.path / f"node-{node_id}")
+
+
+def _check_path(path: Path) -> None:
+    """Raise `ClusterError` if another user can redirect an absolute path, or add files to it.
+
+    We trust root, our own groups, and the owner and mode of a mount point, such as a container's
+    volume, because an administrator has chosen them. A sticky directory such as /tmp is safe as a
+    parent, where others cannot replace our files.
+    """
+    users, groups = {0, os.geteuid()}, {os.getegid(), *os.getgroups()}
+    for part in (*reversed(path.parents), path):
+        status = part.lstat()
+        if os.path.ismount(part):
+            users.add(status.st_uid)
+        if status.st_uid not in users:
+            raise ClusterError(f"{part}: belongs to user {status.st_uid}; choose another --dir")
+        if stat.S_ISLNK(status.st_mode):
+            part.stat()  # fails for a loop of links
+            return _check_path(part.parent / part.readlink() / path.relative_to(part))
+        is_writable = status.st_mode & (0o002 if status.st_gid in groups else 0o022)
+        may_be_writable = part != path if status.st_mode & stat.S_ISVTX else os.path.ismount(part)
+        if part.is_dir() and is_writable and not may_be_writable:
+            raise ClusterError(f"{part}: others can write to it; use chmod go-w, or another --dir")
+    return None
 
 
 def _try_lock(descriptor: int) -> bool:
