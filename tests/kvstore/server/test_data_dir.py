@@ -278,3 +278,10 @@ def test_node_does_not_start_empty_beside_a_restored_one(tmp_path: Path) -> None
     for _ in range(2):
         code, errors = Kvd(tmp_path / "data").run_to_exit()
         assert (code, f"use --data-dir={tmp_path}/data/node-1" in errors) == (1, True), errors
+
+
+def test_world_writable_directory_works_with_warning(tmp_path: Path) -> None:
+    tmp_path.chmod(0o777)
+    with Kvd(tmp_path) as node:
+        node.ctl("put", "key", "value")
+        assert f"warning: {tmp_path}: every user can replace its files" in node.stop()
