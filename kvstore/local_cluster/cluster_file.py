@@ -21,7 +21,9 @@ NO_RPCBIND_MARKER: Final = "no-rpcbind"
 def write_ports(directory: Path, ports: Mapping[int, int]) -> None:
     """Write the port of each node, by id. Raises `OSError`."""
     draft = directory / f".{CLUSTER_FILE}.new"
-    draft.write_text(json.dumps(_content(ports), indent=2) + "\n", encoding="utf-8")
+    draft.unlink(missing_ok=True)
+    with draft.open("x", encoding="utf-8") as file:  # never follows a link
+        file.write(json.dumps(_content(ports), indent=2) + "\n")
     draft.replace(directory / CLUSTER_FILE)
 
 

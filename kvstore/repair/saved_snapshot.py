@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import InvalidRequestError
 from kvstore.storage.vfs import OsVfs
+from rpcgen_py.cmdline import resolve_output
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -151,20 +152,19 @@ def replace_file(path: Path) -> Iterator[BinaryIO]:
     open, such as /dev/stdout, is written directly.
     """
     descriptor = _descriptor(path)
-    if descriptor is not None or (path.exists() and not path.is_file()):
+    if descriptor is not None or (target := resolve_output(path)) is None:
         with path.open("wb") if descriptor is None else os.fdopen(os.dup(descriptor), "wb") as file:
             yield file
         return
-    path = path.resolve()
-    draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
+    draft = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
     try:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
-        draft.replace(path)
+        draft.replace(target)
     except BaseException:
         draft.unlink(missing_ok=True)
         raise
-    OsVfs().sync_directory(path.parent)
+    OsVfs().sync_directory(target.parent)

@@ -178,6 +178,7 @@ PUBLIC_NAMES = {
         "path": "rpcgen_py.cmdline.argument_types",
         "progress": "rpcgen_py.cmdline.progress_line",
         "report_output_error": "rpcgen_py.cmdline.command_group",
+        "resolve_output": "rpcgen_py.cmdline.argument_types",
         "seconds": "rpcgen_py.cmdline.argument_types",
         "seconds_or_zero": "rpcgen_py.cmdline.argument_types",
         "server_tls": "rpcgen_py.cmdline.tls_arguments",

@@ -8,6 +8,8 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from rpcgen_py.cmdline import resolve_output
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -33,10 +35,9 @@ def check_replaceable(path: Path, mark: str) -> None:
 
 def atomic_write(path: Path, content: bytes) -> None:
     """Replace a file atomically. If `path` is a device such as /dev/stdout, just write to it."""
-    if path.exists() and not path.is_file():
+    if (target := resolve_output(path)) is None:
         path.write_bytes(content)
         return
-    target = path.resolve()  # replace a symbolic link's target, not the link itself
     with temporary_file(target, content) as temporary:
         temporary.replace(target)
 

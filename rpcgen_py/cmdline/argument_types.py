@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import math
+import os
 import re
+import stat
+import sys
 from argparse import ArgumentTypeError
 from typing import TYPE_CHECKING, Final
 
@@ -91,3 +95,17 @@ def _parse_quantity(text: str, units: dict[str, int] | dict[str, float]) -> floa
     """Return the number times its unit. Invalid text gives NaN, which fails all range checks."""
     match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([A-Za-z]*)", text, re.ASCII)
     return float(match[1]) * units.get(match[2], math.nan) if match else math.nan
+
+
+def resolve_output(file: Path) -> Path | None:
+    """Return the file that a command's output replaces, or None for a device or a pipe.
+
+    A symbolic link stands for its target. Raises `PermissionError` for another user's link or
+    pipe, with which they could redirect or read the output.
+    """
+    if not os.path.lexists(file) or stat.S_ISREG((status := file.lstat()).st_mode):
+        return file  # not resolved, so that a link that appears later is replaced, not followed
+    # In a user namespace, root's files such as /dev/null have another owner, which is that of /.
+    if sys.platform != "win32" and status.st_uid not in {0, os.lstat("/").st_uid, os.geteuid()}:
+        raise PermissionError(errno.EACCES, "it is another user's, and not a regular file", file)
+    return None if file.exists() and not file.is_file() else file.resolve()
