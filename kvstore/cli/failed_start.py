@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 _STDOUT: Final = 1
 
-_OPTION_BEFORE_VALUE: Final = re.compile(r"-\w|--(?!tls$)[\w-]+")
-"""Matches an option whose value is the next word. Of the general options, only --tls has none."""
+_OPTION_BEFORE_VALUE: Final = re.compile(r"-\w|--(?!tls$|raw$)[\w-]+")
+"""Matches an option whose value is the next word: any general option but --tls and --raw."""
 
 
 def is_cluster_start(words: Sequence[str], commands: Container[str]) -> bool:
