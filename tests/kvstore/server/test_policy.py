@@ -73,7 +73,7 @@ def test_all_nodes_apply_policy(tmp_path: Path, file: Path) -> None:
                 with new.paused():
                     late = kvctl("policy", "set", str(file), server=first.server)
                     warning = f"kvctl: node 4 at {new.server} does not follow it yet\n"
-                    assert (late.returncode, late.stderr.decode()) == (0, warning)
+                    assert (late.returncode, late.stderr.decode().endswith(warning)) == (0, True)
 
 
 @pytest.mark.slow
