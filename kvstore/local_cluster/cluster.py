@@ -7,7 +7,7 @@ import re
 import shutil
 import sys
 import time
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore._generated import kv
 from kvstore.client import reads
 from kvstore.client.admin import prove_cluster_key
-from kvstore.client.connect import parse_store_arguments
+from kvstore.client.connect import connect, parse_store_arguments
 from kvstore.client.sync_driver import FlowDriver
 from kvstore.cluster_key import ClusterKeyError, default_key_file, read_key
 from kvstore.errors import KvError
@@ -143,6 +143,10 @@ def start(
             nodes = _await_leader(nodes, options, report, on_wait)
             if options.rpcbind:
                 _report_registration(nodes, report)
+            if not directory.certificates.exists():  # try what any user can try
+                with suppress(KvError), connect([node.address for node in nodes]) as store:
+                    list(store.range(prefix="", limit=1, keys_only=True))
+                    report("every local user can read this cluster; for a private one, use --tls")
             on_failure.pop_all()
         return nodes
 
