@@ -411,12 +411,7 @@ def _agreed_leader(states: Sequence[NodeState]) -> StatusReply | None:
 
 
 def _last_log_line(node: LocalNode) -> str:
-    try:
-        with node.log.open("rb") as log:
-            log.seek(max(0, node.log.stat().st_size - 4096))
-            lines = log.read().decode(errors="replace").split("\n")
-    except OSError:
-        lines = []
+    lines = node.read_log(-4096)[0].decode(errors="replace").split("\n")
     last_line = next((line for line in reversed(lines) if line.strip()), "no output")
     return re.sub(r"^\S+ (?=kvd: )", "", last_line)  # without its time
 

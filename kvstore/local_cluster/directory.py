@@ -353,6 +353,15 @@ class LocalNode(NamedTuple):
         prefix = str(directory / holder)
         return TlsOptions(ca=str(directory / "ca.crt"), cert=f"{prefix}.crt", key=f"{prefix}.key")
 
+    def read_log(self, offset: int) -> tuple[bytes, int]:
+        """Return the log from `offset`, which counts from the end if negative, and its size."""
+        try:
+            with self.log.open("rb") as log:
+                log.seek(offset if offset >= 0 else max(0, log.seek(0, os.SEEK_END) + offset))
+                return log.read(), log.tell()
+        except FileNotFoundError:
+            return b"", 0
+
     def pid(self) -> int | None:
         """Return the id of the node's process, or None if it is not running."""
         with suppress(FileNotFoundError), self.pid_file.open(encoding="ascii") as pid_file:
