@@ -227,6 +227,7 @@ PUBLIC_NAMES = {
         "expiration_of": "rpcgen_py.runtime.tls.session",
         "format_universal_address": "rpcgen_py.runtime.rpcbind.client",
         "is_mounted_secret": "rpcgen_py.runtime.reloaded_files",
+        "is_this_host": "rpcgen_py.runtime.address",
         "is_uwsgi_master": "rpcgen_py.runtime.uwsgi",
         "listening_address": "rpcgen_py.runtime.transport.listeners",
         "local_rpcbind": "rpcgen_py.runtime.rpcbind.locate",

@@ -7,7 +7,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from rpcgen_py.runtime.address import Address
+from rpcgen_py.runtime.address import Address, is_this_host
 from rpcgen_py.runtime.errors import (
     CallRejectedError,
     ConnectError,
@@ -20,7 +20,6 @@ from rpcgen_py.runtime.rpcbind.locate import (
     QUERY_TIMEOUT,
     RPCBIND_PORT,
     SYSTEM_RPCBINDS,
-    is_this_host,
     no_reply_error,
     parse_registered_address,
     split_host,
