@@ -387,7 +387,7 @@ def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], Non
     port = address and parse_universal(address)[1]
     if any(node.port == port for node in nodes):
         if nodes[0].tls("client") is None:
-            report('registered with rpcbind: C programs find the cluster at "localhost"')
+            report('registered with rpcbind: C programs find the cluster at "127.0.0.1"')
         else:
             report("registered with rpcbind, but C programs have no TLS, and will be rejected")
     else:

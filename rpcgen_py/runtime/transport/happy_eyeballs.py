@@ -6,6 +6,9 @@ next one in parallel, and uses the first that responds.
 
 Over TCP, the client connects to several addresses, but calls only one. Over UDP, it calls only
 procedure 0 at several addresses, because the server could execute any other call once for each.
+
+`localhost` is an exception: the client tries ::1 only after 127.0.0.1 has refused. Otherwise
+another user could listen at ::1, and attract clients by keeping the real server busy.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import os
 import socket
 from contextlib import ExitStack, nullcontext, suppress
 from itertools import zip_longest
+from math import inf
 from selectors import EVENT_READ, EVENT_WRITE
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
@@ -56,6 +60,10 @@ def interleave_families(addrinfos: list[AddrInfo]) -> list[AddrInfo]:
     return [addrinfo for group in groups for addrinfo in group if addrinfo]
 
 
+def _is_localhost(addrinfos: list[AddrInfo]) -> bool:
+    return [sockaddr[0] for _, sockaddr in addrinfos] == ["127.0.0.1", "::1"]
+
+
 async def connect_with(
     waiter: Waiter, address: Address, deadline: float, sockets: ClientSockets
 ) -> socket.socket:
@@ -81,6 +89,7 @@ async def _connect_first(
 ) -> socket.socket:
     """Return a connection to the first address that accepts one, or raise the last OSError."""
     attempts: list[socket.socket] = []
+    needs_refusal = _is_localhost(untried)
     next_attempt_at = monotonic()
     try:
         for seconds in waiter.time_slices(deadline):
@@ -89,7 +98,7 @@ async def _connect_first(
                 if untried and now >= next_attempt_at:
                     addrinfo = untried.pop(0)
                     attempts.append(_start_connecting(*addrinfo, sockets))
-                    next_attempt_at = now + ATTEMPT_DELAY
+                    next_attempt_at = inf if needs_refusal else now + ATTEMPT_DELAY
                 until_next = next_attempt_at - now if untried else seconds
                 for sock in await waiter.select(attempts, EVENT_WRITE, min(seconds, until_next)):
                     attempts.remove(sock)
@@ -98,7 +107,8 @@ async def _connect_first(
                 untried.append(addrinfo)
                 next_attempt_at = now + _BACKLOG_RETRY_DELAY
             except OSError as error:
-                if not (untried or attempts):
+                is_final = needs_refusal and not isinstance(error, ConnectionRefusedError)
+                if is_final or not (untried or attempts):
                     raise
                 if not isinstance(error, ConnectError):
                     reraise_signal_error(error)
@@ -158,7 +168,8 @@ async def find_responding_address(
                 sock = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
                 sock.setblocking(False)
                 candidates[sock] = wrap_socket(sock, sockaddr), (family, sockaddr)
-        untried, pause, next_attempt_at = list(candidates), ATTEMPT_DELAY, monotonic()
+        max_parallel = 1 if _is_localhost(addrinfos) else None
+        untried, pause, next_attempt_at = [*candidates][:max_parallel], ATTEMPT_DELAY, monotonic()
         for seconds in waiter.time_slices(deadline):
             if not candidates:
                 break
@@ -167,7 +178,7 @@ async def find_responding_address(
                 if now >= next_attempt_at:
                     untried = [other for other in untried if other in candidates]
                     if not untried:
-                        untried, pause = list(candidates), 2 * pause
+                        untried, pause = [*candidates][:max_parallel], 2 * pause
                     sock, next_attempt_at = untried.pop(0), now + pause
                     candidates[sock][0].send(call)
                 until_next = next_attempt_at - now

@@ -422,3 +422,20 @@ def test_reordered_addresses_are_not_a_move(
 def test_program_instead_of_version_is_rejected() -> None:
     with pytest.raises(TypeError, match=r"^expected a version, such as CALC_V1, not Program"):
         find("localhost", CALC_PROG)  # type: ignore[arg-type]  # the mistake under test
+
+
+def test_localhost_is_ipv6_only_if_not_registered_for_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
+    over_ipv4 = Mock(side_effect=ConnectError("timed out"))
+
+    def send(query: locate.Query, *_: object) -> Address | None:
+        return over_ipv4() if query.netid == "tcp" else Address("tcp", "::1", 1025)
+
+    monkeypatch.setattr(locate.Query, "send", send)
+    with pytest.raises(ConnectError, match="timed out"):
+        find("localhost", SERVICE)
+    over_ipv4 = Mock(return_value=None)
+    assert find("localhost", SERVICE) == "tcp://[::1]:1025"
+
+
+def test_ipv6_wildcard_of_localhost_stays_ipv6() -> None:
+    assert parse_registered_address("::.4.1", "tcp6", "localhost").host == "::1"
