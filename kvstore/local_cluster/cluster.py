@@ -152,7 +152,7 @@ def start(
 
 
 @contextmanager
-def listen(ports: Iterable[int], host: str = "localhost") -> Iterator[dict[int, list[socket]]]:
+def listen(ports: Iterable[int]) -> Iterator[dict[int, list[socket]]]:
     """Listen on ports of this host; 0 means any free one. Yield the sockets of each port.
 
     The nodes inherit the sockets. So no other program can take a port before its node has started,
@@ -162,7 +162,7 @@ def listen(ports: Iterable[int], host: str = "localhost") -> Iterator[dict[int, 
         sockets = {}
         for port in ports:
             try:
-                listeners = bind(Address("tcp", host, port))
+                listeners = bind(Address("tcp", "localhost", port))
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
                     raise ClusterError(str(error)) from None
@@ -176,17 +176,15 @@ def listen(ports: Iterable[int], host: str = "localhost") -> Iterator[dict[int, 
 
 
 @contextmanager
-def listen_on_free_ports(
-    first: int, count: int = 1, host: str = "localhost"
-) -> Iterator[dict[int, list[socket]]]:
+def listen_on_free_ports(first: int, count: int = 1) -> Iterator[dict[int, list[socket]]]:
     """Listen on consecutive ports from `first`, or on any free ports if one is taken."""
     with ExitStack() as stack:
         try:
             # If `first` is 0, each port is 0, which means any free one.
             preferred_ports = [first and first + i for i in range(count)]
-            sockets = stack.enter_context(listen(preferred_ports, host))
+            sockets = stack.enter_context(listen(preferred_ports))
         except ClusterError:
-            sockets = stack.enter_context(listen([0] * count, host))
+            sockets = stack.enter_context(listen([0] * count))
         yield sockets
 
 
@@ -278,10 +276,10 @@ def launch(
         command.append(f"--cluster-key-file={options.key_file.absolute()}")
     if (tls := node.tls("node")) is not None:
         command += [f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}"]
-    with listen_on_free_ports(
-        min(node.port + _STATUS_PORT_OFFSET, 65535), host="127.0.0.1"
-    ) as status_sockets:
-        ((status_socket,),) = status_sockets.values()  # one port, with one socket
+    with listen_on_free_ports(min(node.port + _STATUS_PORT_OFFSET, 65535)) as status_sockets:
+        ((*ipv6_sockets, status_socket),) = status_sockets.values()
+        for sock in ipv6_sockets:  # the node reserves this address itself
+            sock.close()
         command += [f"--http-port=fd://{status_socket.fileno()}", *options.kvd]
         try:
             node.launch(command, (*sockets, status_socket))
