@@ -203,3 +203,15 @@ def test_pip_installs_man_pages_and_completion(tmp_path: Path) -> None:
         assert (share / "sunrpc-kv/monitoring" / name).is_file()
     (script,) = target.rglob("kvstore/cli/completion/bash/kvctl")
     assert script.read_text() == (PROJECT / "kvstore/cli/completion/bash/kvctl").read_text()
+
+
+def test_other_programs_are_not_sent_to_localhost() -> None:
+    """They try ::1 first, where another user can listen beside a container's published port."""
+    pattern = re.compile(
+        r"http\S*://localhost|localhost:(91\d\d|2379)|clnt_create\(.localhost"
+        r"|\b(curl|etcdctl|ssh -L|targets:) .*localhost"
+    )
+    globs = ("README.md", "compose.yaml", "Dockerfile", "docs/**/*.md", "deploy/**/*.y*ml")
+    globs += ("examples/**/*.md", "examples/*.sh", "interfaces/kv.x", "kvstore/**/*.py")
+    paths = [path for glob in globs for path in PROJECT.glob(glob)]
+    assert not {path: match[0] for path in paths if (match := pattern.search(path.read_text()))}

@@ -240,7 +240,7 @@ async def test_own_user_sees_names_of_keys(node: FakeNode) -> None:
         ):
             status_data = await data(port, header)
             assert status_data["hot_keys"]["keys"] is status_data["changes"]["keys"] is None, header
-            assert f"ssh -L {port}:localhost:{port} HOST" in status_data["hot_keys"]["why"]
+            assert f"ssh -L {port}:127.0.0.1:{port} HOST" in status_data["hot_keys"]["why"]
             assert "plain" not in str(status_data)
 
 
