@@ -173,7 +173,7 @@ def listen(server: Server, options: argparse.Namespace, stack: ExitStack) -> Non
     """Open the sockets, register them with rpcbind, and print a line once the server is ready."""
     for host in options.listen or ["localhost"]:
         if "://" in host or host.startswith("systemd:"):
-            server.listen(host)
+            server.listen(host, mode=0o666)  # open to all local users, like the loopback ports
             continue
         server.listen(Address("tcp", host, options.port))
         if not options.tls_cert:  # UDP has no TLS

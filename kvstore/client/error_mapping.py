@@ -89,12 +89,14 @@ def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool)
         return rejection_class(_describe_rejection(failure, address))
     if isinstance(failure, UnknownHostError):
         return errors.NodeUnreachableError(str(failure), unreachable=(address,))
+    text = str(failure)
     # etcd, and an HTTP port with TLS, do not reply, so only the usual numbers reveal the mistake.
-    is_http = re.search(r":(2379|910\d)$", address) or "'HTTP' instead of RPC" in str(failure)
+    is_http = re.search(r":(2379|910\d)$", address) or "'HTTP' instead of RPC" in text
     hint = f"; {port_advice(address)}" if is_http else ""
     if isinstance(failure, NotSentError):
         hint = f"; check that kvd runs there{hint}" if isinstance(failure, ConnectError) else ""
-        text = str(failure)
+        if address.startswith("unix:") and "Permission denied" in text:
+            hint = "; check kvd's --socket-mode, and the permissions of the socket's directory"
         subject = "cannot reach " if address in text else f"{address}: "
         return errors.NodeUnreachableError(f"{subject}{text}{hint}", unreachable=(address,))
     if isinstance(failure, ReplyTimeout):
@@ -108,7 +110,6 @@ def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool)
         return errors.UnknownResultError(text, may_have_executed=may_have_executed)
     is_invalid = isinstance(failure, GarbageArgumentsError)
     error_class = errors.InvalidRequestError if is_invalid else errors.ProtocolError
-    text = str(failure)
     prefix = "" if address in text else f"{address}: "
     return error_class(f"{prefix}{text}{hint}{warning}", may_have_executed=may_have_executed)
 

@@ -173,6 +173,7 @@ PUBLIC_NAMES = {
         "digits_in": "rpcgen_py.cmdline.argument_types",
         "discard_stdout": "rpcgen_py.cmdline.command_group",
         "exit_unsupported_system": "rpcgen_py.requirements",
+        "file_mode": "rpcgen_py.cmdline.argument_types",
         "install_command": "rpcgen_py.requirements",
         "leave_process_1": "rpcgen_py.cmdline.init_process",
         "path": "rpcgen_py.cmdline.argument_types",

@@ -59,6 +59,13 @@ def count_up_to(limit: int) -> Callable[[str], int]:
     return parse
 
 
+def file_mode(text: str) -> int:
+    """Parse the permissions of a file, in octal."""
+    if not re.fullmatch("0?[0-7]{3}", text):
+        raise ArgumentTypeError(f"{text!r} is not a mode of three octal digits, such as 640")
+    return int(text, 8)
+
+
 def digits_in(numbers: range, expected: str) -> Callable[[str], int]:
     """Return a function that accepts one of `numbers` without a unit. `expected` describes them."""
 

@@ -166,7 +166,7 @@ class Server:
             raise TypeError(f"{type(handler).__name__} is for asyncio: serve it by AsyncServer")
         self._core.add(handler, program)
 
-    def listen(self, address: Address | str | socket.socket) -> Address:
+    def listen(self, address: Address | str | socket.socket, *, mode: int | None = None) -> Address:
         """Listen on `tcp://host:port`, `udp://host:port` or `unix:///path`; return the address.
 
         You can call this before or after `start`. `localhost` and an empty host mean both IPv4 and
@@ -177,11 +177,13 @@ class Server:
         file descriptor N. You can also pass a listening socket. It stays open when the server
         stops.
 
+        `mode` sets the permissions of a Unix socket's file, which otherwise depend on the umask.
+
         Raises ValueError for an invalid address, `ConnectError` for an unknown host, and OSError.
         """
         bind_address = listening_address(address)
         check_transport(bind_address, self._contexts)
-        listeners = bind(bind_address)
+        listeners = bind(bind_address, mode=mode)
         with self._state_lock:
             if self._stopper:
                 for listener in listeners:
