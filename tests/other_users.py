@@ -3,7 +3,9 @@
 import ctypes
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+
+from tests.machine import has
 
 NOBODY = 65534
 
@@ -25,3 +27,8 @@ def stranger() -> Iterator[None]:
     finally:
         _libc.setfsuid(os.geteuid())
         _libc.setfsgid(os.getegid())
+
+
+def stranger_if_possible() -> AbstractContextManager[None]:
+    """Return `stranger()` for root, so that other users can still run the test as themselves."""
+    return stranger() if has("other users") else nullcontext()

@@ -9,7 +9,7 @@ import select
 import socket
 import struct
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from enum import IntEnum
 from typing import Any
 
@@ -18,8 +18,7 @@ import hpack
 from kvstore._generated import etcd_pb2 as pb
 from tests.kvstore.api.etcd.grpc_calls import frame as grpc_frame
 from tests.kvstore.api.etcd.nodes import encode
-from tests.machine import has
-from tests.other_users import stranger
+from tests.other_users import stranger_if_possible
 
 LARGE_KEY = b"other/large"
 """A key with a value of 1 MB, in the attacker's prefix."""
@@ -113,7 +112,7 @@ class Attacker(ExitStack):
         self._token = token
 
     def connect(self) -> Connection:
-        with stranger() if has("other users") else nullcontext():
+        with stranger_if_possible():
             sock = self.enter_context(socket.socket())
         sock.connect(("127.0.0.1", self._port))
         sock.setblocking(False)

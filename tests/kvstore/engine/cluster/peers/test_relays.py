@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, Self
@@ -23,6 +24,7 @@ from tests.kvstore.engine.cluster.peers.fake_replicas import (
     listening_nodes,
     wait_until,
 )
+from tests.other_users import stranger_if_possible
 
 FORGED_MEMBERSHIP = structs.replace(MEMBERSHIP, index=666)
 
@@ -39,7 +41,10 @@ class Relay(raft.RAFT_V1AsyncServer):
     async def __aenter__(self) -> Self:
         server = AsyncServer()
         server.add(self)
-        self.port = (await server.listen("tcp://localhost:0")).port
+        with stranger_if_possible():
+            listener = socket.create_server(("127.0.0.1", 0))
+        with listener:
+            self.port = (await server.listen(listener)).port
         self.address = f"localhost:{self.port}"
         self._connections = await self._stack.enter_async_context(AsyncExitStack())
         self._stack.push_async_callback(server.stop)
@@ -96,6 +101,7 @@ async def test_relay_at_a_seed_gains_nothing() -> None:
         assert not relay.gains
 
 
+@pytest.mark.needs("other users")
 @pytest.mark.parametrize("is_removed", [False, True], ids=["member", "removed"])
 async def test_relay_at_old_address_of_moved_member_gains_nothing(*, is_removed: bool) -> None:
     async with listening_nodes(1, 2) as (first, moved), Relay(moved) as relay:
