@@ -24,9 +24,9 @@ TLS = f"{TCP} --tls-cert=tls/node.crt --tls-key=tls/node.key --tls-ca=tls/ca.crt
     ("engine", "options", "count"),
     [
         ("raft", "", 0), ("raft", TCP, 1), ("raft", TLS, 0), ("raft", f"{TLS} --tls-optional", 1),
-        pytest.param("etcd", TCP, 1, marks=pytest.mark.slow),
+        ("raft", "--http-port=127.0.0.1:0", 1), pytest.param("etcd", TCP, 1, marks=pytest.mark.slow),
     ],
-    ids=["socket", "tcp", "tls", "optional-tls", "etcd"],
+    ids=["socket", "tcp", "tls", "optional-tls", "http", "etcd"],
 )  # fmt: skip
 def test_operator_on_socket_is_warned(
     tmp_path: Path, engine: str, options: str, count: int
