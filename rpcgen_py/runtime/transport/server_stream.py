@@ -57,6 +57,7 @@ class ServerStreamBase(ABC):
         self._max_queued = limits.max_queued
         self._call_timeout = limits.call_timeout
         self._parser = limits.parser()
+        self._buffered_size = 0  # bytes of received calls that count towards `max_buffered`
         self._state: StreamState = OPEN
         self._call_count = 0  # calls that have started, and whose replies come later
         self._deferred_calls: dict[bytes, Call] = {}  # those whose handlers wait, by xid
@@ -105,6 +106,13 @@ class ServerStreamBase(ABC):
     def drop_idle(self) -> None:
         """Close the connection at once, because it is idle."""
         log.info("%s is idle: closing", self.connection.peer)
+        self.drop()
+
+    def drop_incomplete(self) -> None:
+        """Close the connection at once, because incomplete calls take too much memory."""
+        log.warning(
+            "%s has the largest of too many incomplete calls: closing", self.connection.peer
+        )
         self.drop()
 
     def drop_over_quota(self) -> None:

@@ -96,7 +96,9 @@ class Server:
     - `max_record`: the largest call in bytes; a larger one closes its connection (default: enough
       for `max_length`)
     - `max_buffered`: bytes of waiting and partly received calls, over all connections, and
-      separately of unsent replies (default: depends on `max_length`)
+      separately of unsent replies (default: depends on `max_length`). If partly received calls or
+      unsent replies exceed it, the connection that holds most is closed. The first 64 KiB of a
+      connection's calls do not count
     - `max_datagram`: the largest UDP reply in bytes (default: 8800)
     - `idle_timeout`: seconds without a complete or running call after which a connection is closed.
       Closing may be up to 25% late. By default there is no limit, because clients in C never
