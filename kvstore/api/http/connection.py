@@ -137,10 +137,18 @@ class HttpConnection(Receiver):
         """Ask for a turn."""
         if not self._is_queued:
             self._is_queued = True
-            if self._requests.share.is_stranger:
-                self._quotas.wait_among_strangers(self._take_turn)
-            else:
-                self._quotas.turns.wait_for_turn(self._take_turn)
+            self._wait_for_turn(self._take_turn)
+
+    def defer_decryption(self, nbytes: int, callback: Callable[[], None]) -> bool:
+        if is_late := not self._quotas.turns.check_time():
+            self._wait_for_turn(callback)
+        return is_late
+
+    def _wait_for_turn(self, callback: Callable[[], None]) -> None:
+        if self._requests.share.is_stranger:
+            self._quotas.wait_among_strangers(callback)
+        else:
+            self._quotas.turns.wait_for_turn(callback)
 
     def _take_turn(self) -> None:
         deadline = monotonic() + TIME_SLICE

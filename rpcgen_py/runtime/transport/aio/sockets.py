@@ -15,6 +15,7 @@ from rpcgen_py.runtime.transport.waiting import AsyncWaiter
 
 if TYPE_CHECKING:
     import socket
+    from collections.abc import Callable
 
     from rpcgen_py.runtime.address import Address, Transport
     from rpcgen_py.runtime.context import Peer
@@ -37,6 +38,13 @@ class Receiver(asyncio.BufferedProtocol):
     __slots__ = ("received",)
 
     received: memoryview | Any
+
+    def defer_decryption(self, nbytes: int, callback: Callable[[], None]) -> bool:
+        """Return True if `TlsStream` must leave the received bytes until `callback` is called.
+
+        Servers do so when they are out of time, because tiny TLS records are slow to decrypt.
+        """
+        return False
 
 
 def receive_buffer(loop: asyncio.AbstractEventLoop, size: int = 1 << 16) -> memoryview:

@@ -23,22 +23,27 @@ class TurnScheduler:
     In its turn, a connection works for `time_slice` seconds. While the server `is_full`,
     connections can also wait for room. Call `schedule_round` after you have reset that flag. A
     callback that is already in a queue keeps its place.
+
+    Connections may also work outside a round, as long as `check_time` allows it. However many
+    they are, an iteration then takes at most three times `round_time`, plus the turns that overrun.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, round_time: float = ROUND_TIME) -> None:
         self.loop = loop
+        self._round_time = round_time
         self.is_full = False
         self.time_slice = TIME_SLICE  # 0 if other connections have their turn first
         self._turn_queue: OrderedDict[Callable[[], None], None] = OrderedDict()
         self._room_queue: OrderedDict[Callable[[], None], None] = OrderedDict()
         self._is_round_scheduled = False
-        self._round_deadline = 0.0
+        self.deadline = 0.0
+        """Until this time, `check_time` is true, so a caller in a hurry need not ask."""
 
     def wait_for_turn(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, after the callbacks that are already queued."""
         self._turn_queue[callback] = None
         self.schedule_round()
-        self._check_round()
+        self.check_time()
 
     def wait_for_room(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, when there may be room for another call."""
@@ -49,14 +54,18 @@ class TurnScheduler:
         if not self._is_round_scheduled and (
             self._turn_queue or (self._room_queue and not self.is_full)
         ):
-            self._is_round_scheduled = True
-            self._round_deadline = monotonic() + ROUND_TIME
-            self.loop.call_soon(self._run_round)
+            self._start_clock()
+
+    def _start_clock(self) -> None:
+        """Allow `round_time` of work until the next iteration, which begins with a round."""
+        self._is_round_scheduled = True
+        self.deadline = monotonic() + self._round_time
+        self.loop.call_soon(self._run_round)
 
     def _run_round(self) -> None:
         """Resume the connections that are waiting for their turn or for capacity."""
         self.time_slice = TIME_SLICE
-        self._round_deadline = monotonic() + ROUND_TIME
+        self.deadline = monotonic() + self._round_time
         try:
             while self.time_slice:
                 if self._room_queue and not self.is_full:
@@ -66,17 +75,22 @@ class TurnScheduler:
                     break
                 callback, _ = self._turn_queue.popitem(last=False)
                 callback()
-                self._check_round()
+                self.check_time()
         finally:  # the others continue even if one of them raises an exception
             self._is_round_scheduled = False
             self.schedule_round()
             if not self._is_round_scheduled:
                 self.time_slice = TIME_SLICE
 
-    def _check_round(self) -> None:
-        """End the current round if its time is up.
+    def check_time(self) -> bool:
+        """Return whether this iteration has time left. If not, end the turns until the next round.
 
-        Connections that receive several calls then wait for the next round.
+        A scheduled round that has not finished proves that the loop is still in the same iteration.
+        Without one, the loop may have been idle, so the time starts now.
         """
-        if self._is_round_scheduled and monotonic() >= self._round_deadline:
-            self.time_slice = 0.0
+        if monotonic() >= self.deadline:
+            if self._is_round_scheduled:
+                self.time_slice = 0.0
+                return False
+            self._start_clock()
+        return True

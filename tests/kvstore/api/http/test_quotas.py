@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import ssl
 import time
 import tracemalloc
 from collections.abc import Callable, Iterator
@@ -13,15 +14,18 @@ import pytest
 from h2.events import ResponseReceived
 from h2.settings import SettingCodes
 
-from kvstore.api.http import memory_queue
+from kvstore.api.http import memory_queue, quotas
 from kvstore.api.http.messages import WINDOW, HttpResponse
 from kvstore.api.http.quotas import MAX_LARGE_REQUESTS
 from kvstore.api.http.requests import MAX_BACKLOG, HttpRequest, OpenRequests
+from rpcgen_py.runtime.tls.session import TlsContexts
 from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE
-from tests.kvstore.api.http.client import LoopbackServer, exchange, holds_nothing
+from tests.certificates import authority
+from tests.kvstore.api.http.client import LoopbackServer, exchange, holds_nothing, serving
 from tests.kvstore.api.http.handlers import Endless, Gate, echo
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
 from tests.kvstore.cluster import eventually
+from tests.rpcgen_py.runtime.transport.work_clock import MAX_STALL, WorkClock
 
 MIB = 1 << 20
 
@@ -48,6 +52,27 @@ async def probe(port: int) -> int:
 
 
 # ---------------------------------------------------------------------- time
+
+
+async def test_slow_decryption_does_not_stall_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = WorkClock(monkeypatch, quotas)
+    clock.slow_down_decryption()
+    context = ssl.create_default_context(cafile=authority().file)
+    context.verify_flags = ssl.VERIFY_DEFAULT
+    context.load_cert_chain(authority().client.cert, authority().client.key)
+    request = b"HEAD /echo?stranger HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    async with serving(echo, TlsContexts(authority().server, server_side=True)) as port:
+        peers = [await asyncio.open_connection("localhost", port, ssl=context) for _ in range(30)]
+        for reader, writer in peers:
+            writer.write(request)
+            await reader.readuntil(b"\r\n\r\n")
+        for _, writer in peers:
+            writer.write(request.replace(b"Host", b"X: slow\r\nHost"))
+        stall = await clock.longest_iteration(len(peers))
+        for reader, writer in peers:
+            assert b" 200 " in await reader.readline()
+            writer.transport.abort()
+    assert stall <= MAX_STALL
 
 
 @pytest.mark.timed
