@@ -146,7 +146,7 @@ def start(
             if not directory.certificates.exists():  # try what any user can try
                 with suppress(KvError), connect([node.address for node in nodes]) as store:
                     list(store.range(prefix="", limit=1, keys_only=True))
-                    report("every local user can read this cluster; for a private one, use --tls")
+                    report("every local user can read this cluster; --tls makes it private")
             on_failure.pop_all()
         return nodes
 
@@ -215,6 +215,7 @@ def _removal_message(node: LocalNode) -> str:
 
 
 def _load_nodes(directory: ClusterDirectory, options: StartOptions) -> list[LocalNode]:
+    """Return the nodes of an existing cluster, after switching it to TLS if the options say so."""
     nodes = directory.nodes()
     if options.nodes not in {None, len(nodes)}:
         raise ClusterMismatchError(
@@ -222,10 +223,9 @@ def _load_nodes(directory: ClusterDirectory, options: StartOptions) -> list[Loca
             "--dir, or delete it with kvctl cluster wipe"
         )
     if options.tls and not directory.certificates.exists():
-        raise ClusterMismatchError(
-            f"{directory.path}: already contains a cluster without TLS; choose another --dir for a "
-            "new one"
-        )
+        if any(node.pid() for node in nodes):
+            raise ClusterMismatchError(f"{directory.path}: runs without TLS; stop it first")
+        create_certificates(directory.certificates)
     return nodes
 
 
