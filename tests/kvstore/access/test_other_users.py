@@ -9,7 +9,7 @@ import struct
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -22,7 +22,7 @@ from rpcgen_py import AuthSys, Server, connect
 from rpcgen_py.errors import AuthError
 from tests.certificates import Authority, authority
 from tests.kvstore.api.etcd.nodes import encode, post
-from tests.kvstore.cluster import Cluster, Kvd, kvctl, tls_flags, within
+from tests.kvstore.cluster import Cluster, Kvd, kvctl, run_until_exit_code, tls_flags, within
 from tests.kvstore.server.other_user import operator_calls
 from tests.kvstore.service.calls import Calls, arguments, header
 from tests.other_users import NOBODY, stranger
@@ -90,6 +90,7 @@ def test_default_node_protects_its_files_and_operator_commands() -> None:
             with socket.socket(socket.AF_UNIX) as sock, pytest.raises(PermissionError):
                 sock.connect(f"{directory}/socket")
         assert_no_operator_rights(node.server)
+        assert kvctl("status", "--cluster", server=f"unix://{directory}/socket").returncode == 0
 
 
 @pytest.fixture(scope="module")
@@ -139,6 +140,41 @@ def test_account_cannot_use_other_keys(guarded: tuple[Kvd, int, int]) -> None:
             store.get("secret")
         with pytest.raises(kvstore.PermissionDeniedError):
             store.put("secret", "v")
+
+
+def cpu_seconds(pid: int) -> float:
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def test_slow_calls_leave_time_for_heartbeats(guarded: tuple[Kvd, int, int]) -> None:
+    """An election starts after a second of silence. CPU time does not depend on the load."""
+    node, _, _ = guarded
+    message = bytes(72) + (65536).to_bytes(4) + bytes(28 * 65536)  # with the most entries allowed
+    call = raw_call(raft.RAFT_V1.program, raft.RAFT_V1.RAFT_MESSAGE.number, message)
+    with ExitStack() as stack:
+        with stranger():
+            pinger, *waiting = (stack.enter_context(socket.socket()) for _ in range(41))
+        for sock in (pinger, *waiting):
+            sock.connect(("127.0.0.1", node.port))
+
+        def ping() -> float:
+            start = cpu_seconds(node.process.pid)
+            pinger.sendall(raw_call(kv.KV_V1.program, 0, b""))
+            assert pinger.recv(100)
+            return cpu_seconds(node.process.pid) - start
+
+        for sock in waiting:
+            sock.sendall(call[:-1])
+        for _ in range(100):  # the node reads a piece of each call in between
+            ping()
+        with node.paused():
+            for sock in waiting:
+                sock.sendall(call[-1:])
+        stalls = [ping()]
+        while len(select.select(waiting, [], [], 0)[0]) < len(waiting):
+            stalls.append(ping())
+    assert max(stalls) < sum(stalls) / 2
 
 
 # ---------------------------------------------------------------------- the port of a stopped node
@@ -248,12 +284,20 @@ def test_port_thief_gains_only_what_tcp_clients_send(tmp_path: Path) -> None:
             codes = run_commands(sockets)
             assert within(60, lambda: thief.connection_count >= 16)  # links and seed searches
         assert not thief.loot
-        assert codes == [0, 0, 2, 2]
+        assert codes == [0, 0, 2, 3]
 
         # This is the limit that SECURITY.md describes. It also shows that the thief works.
         with closing(PortThief(stopped.port, running.port)) as thief:
             run_commands(f"{stopped.server},{running.server}")
         assert thief.loot == {"password", "operator"}
+
+
+def test_hash_works_over_sockets(tmp_path: Path) -> None:
+    with one_node_stopped(tmp_path, has_tls=False) as (stopped, _):
+        stopped.start()
+        sockets = ",".join(f"unix://{path}" for path in tmp_path.glob("*.socket"))
+        result = run_until_exit_code(0, lambda: kvctl("hash", server=sockets))
+        assert (result.returncode, result.stdout.count(b"unix://")) == (0, 3), result
 
 
 def test_tls_stops_port_thief(tmp_path: Path) -> None:
