@@ -14,7 +14,7 @@ from tests.kvstore.cluster import Kvd, kvctl, run_until_exit_code, started
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
 from tests.network_namespaces import command
 
-WARNING = b"require TLS, or use only a Unix socket in a private directory"
+WARNING = b"require TLS, or let clients use only Unix sockets"
 POLICY = b'[[allow]]\noperations = ["read"]\n'
 TCP = "--listen=tcp://127.0.0.1:0"
 TLS = f"{TCP} --tls-cert=tls/node.crt --tls-key=tls/node.key --tls-ca=tls/ca.crt"
@@ -24,7 +24,8 @@ TLS = f"{TCP} --tls-cert=tls/node.crt --tls-key=tls/node.key --tls-ca=tls/ca.crt
     ("engine", "options", "count"),
     [
         ("raft", "", 0), ("raft", TCP, 1), ("raft", TLS, 0), ("raft", f"{TLS} --tls-optional", 1),
-        ("raft", "--http-port=127.0.0.1:0", 1), pytest.param("etcd", TCP, 1, marks=pytest.mark.slow),
+        ("raft", "--http-port=127.0.0.1:0", 1),
+        pytest.param("etcd", TCP, 1, marks=pytest.mark.slow),
     ],
     ids=["socket", "tcp", "tls", "optional-tls", "http", "etcd"],
 )  # fmt: skip
