@@ -41,7 +41,7 @@ TESTS = """
 22 test_handler_exception_does_not_stop_server
 23 test_buffered_size_is_limited
 23 test_too_large_record_ends_connection
-23 test_total_size_of_incomplete_records_is_limited
+23 test_largest_incomplete_call_is_evicted
 24 test_request_is_one_fragment
 24 test_c_client_sends_many_fragments
 25 test_fragmented_records_are_reassembled
