@@ -38,7 +38,8 @@ struct admin_proof {
     /* Random bytes of the caller. */
     opaque nonce[ADMIN_NONCE_SIZE];
     /* HMAC-SHA-256 with the cluster key of: "sunrpc-kv admin", cluster id and node id (8 bytes
-       each), the challenge's nonce, the caller's nonce. */
+       each), the challenge's nonce, the caller's nonce, and the kind of connection: "tls", "tcp"
+       or "unix". */
     opaque hmac[ADMIN_HMAC_SIZE];
 };
 

@@ -35,10 +35,14 @@ class ClusterKeyError(Exception):
     """The key file cannot be used. The message gives the reason and the remedy."""
 
 
-def admin_proof(key: bytes, challenge: admin.admin_challenge, nonce: bytes) -> bytes:
-    """Return the HMAC that proves to the admin service (admin.x) that the caller holds `key`."""
+def admin_proof(key: bytes, challenge: admin.admin_challenge, nonce: bytes, channel: str) -> bytes:
+    """Return the HMAC that proves to the admin service (admin.x) that the caller holds `key`.
+
+    `channel` is "tls", "tcp" or "unix", so that whoever gets a proof on a plain TCP port cannot use
+    it with TLS or on a Unix socket.
+    """
     ids = challenge.cluster_id.to_bytes(8) + challenge.node_id.to_bytes(8)
-    message = b"sunrpc-kv admin" + ids + challenge.nonce + nonce
+    message = b"sunrpc-kv admin" + ids + challenge.nonce + nonce + channel.encode()
     return hmac.digest(key, message, "sha256")
 
 

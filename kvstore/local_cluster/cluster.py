@@ -424,15 +424,13 @@ def node_states(
     return [_state(node, timeout, key_file or default_key_file()) for node in nodes]
 
 
-def _prove_key(key_file: Path, connection: Connection, timeout: float) -> bool:
+def _prove_key(key_file: Path, connection: Connection, channel: str, timeout: float) -> bool:
     """Become an operator on this connection. Return False if the key is unreadable or wrong."""
     try:
         key = read_key(key_file)
     except (ClusterKeyError, OSError):
         return False
-    return prove_cluster_key(
-        key, lambda procedure, packed: connection.call(procedure, packed, timeout)
-    )
+    return prove_cluster_key(key, connection, channel, timeout)
 
 
 def _state(node: LocalNode, timeout: float, key_file: Path | None) -> NodeState:

@@ -72,7 +72,7 @@ class AccessRun:
         self._random = Random(seed)  # noqa: S311
         self._stack = stack = ExitStack()
         connection = stack.enter_context(connect(f"tcp://{node.server}", timeout=TIMEOUT))
-        assert prove_cluster_key(make_key(KEY_FILE), connection.call)
+        assert prove_cluster_key(make_key(KEY_FILE), connection, "tcp", TIMEOUT)
         self._operator = Calls(kv.KV_V1, connection)
         self._callers = [Caller("rpc", host, uid=uid) for host in HOSTS for uid in (None, *USERS)]
         self._rpc_clients = {

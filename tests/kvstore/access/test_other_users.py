@@ -17,15 +17,26 @@ from msgspec import structs
 
 import kvstore
 from kvstore._generated import admin, kv, raft
+from kvstore.client.admin import prove_cluster_key
+from kvstore.cluster_key import make_key
 from kvstore.service.accounts import hash_password
-from rpcgen_py import AuthSys, Server, connect
+from rpcgen_py import AuthSys, Server, TlsOptions, connect
 from rpcgen_py.errors import AuthError
 from tests.certificates import Authority, authority
 from tests.kvstore.api.etcd.nodes import encode, post
-from tests.kvstore.cluster import Cluster, Kvd, kvctl, run_until_exit_code, tls_flags, within
+from tests.kvstore.cluster import (
+    KEY_FILE,
+    Cluster,
+    Kvd,
+    kvctl,
+    run_until_exit_code,
+    tls_flags,
+    within,
+)
 from tests.kvstore.server.other_user import operator_calls
 from tests.kvstore.service.calls import Calls, arguments, header
-from tests.other_users import NOBODY, stranger
+from tests.machine import NOBODY
+from tests.other_users import stranger
 from tests.ports import free_ports
 
 pytestmark = [pytest.mark.needs("other users"), pytest.mark.slow]
@@ -91,6 +102,22 @@ def test_default_node_protects_its_files_and_operator_commands() -> None:
                 sock.connect(f"{directory}/socket")
         assert_no_operator_rights(node.server)
         assert kvctl("status", "--cluster", server=f"unix://{directory}/socket").returncode == 0
+
+
+def test_node_distrusts_planted_files(tmp_path: Path) -> None:
+    data, key, victim = (tmp_path / name for name in ("data", "key", "victim"))
+    data.mkdir()
+    make_key(key)
+    for path in (data, key):
+        os.chown(path, NOBODY, NOBODY)
+    with Kvd(data, f"--cluster-key-file={key}") as node:
+        assert node.stop().count(f"belongs to user {NOBODY}") == 2
+    victim.write_text("precious")
+    (data / "shared-memory").unlink(missing_ok=True)
+    (data / "shared-memory").symlink_to(victim)
+    with node.launched(), suppress(AssertionError):  # it may refuse to start
+        node.wait_until_ready()
+    assert victim.read_text() == "precious"
 
 
 @pytest.fixture(scope="module")
@@ -290,6 +317,18 @@ def test_port_thief_gains_only_what_tcp_clients_send(tmp_path: Path) -> None:
         with closing(PortThief(stopped.port, running.port)) as thief:
             run_commands(f"{stopped.server},{running.server}")
         assert thief.loot == {"password", "operator"}
+
+
+def test_proof_from_plain_port_is_useless_with_tls_and_on_sockets(tmp_path: Path) -> None:
+    """An operator who forgets --server calls the default port, where anyone may listen."""
+    options = *tls_flags(authority().server), "--tls-anonymous", "--listen=localhost"
+    with Kvd(tmp_path / "data", f"--listen=unix://{tmp_path}/socket", *options) as node:
+        key, tls = make_key(KEY_FILE), TlsOptions(ca=authority().file)
+        for server, channel in (node.server, "tls"), (f"unix://{tmp_path}/socket", "unix"):
+            with connect(server, tls=tls, program=admin.ADMIN_V1) as connection:
+                assert not prove_cluster_key(key, connection, "tcp", 60)
+                assert prove_cluster_key(key, connection, channel, 60)
+        assert "does not hold the cluster key" in node.stop()
 
 
 def test_hash_works_over_sockets(tmp_path: Path) -> None:
