@@ -120,11 +120,22 @@ class _Discovery:
             while True:
                 # Accept any node here: `decide` checks it, and can explain a problem.
                 reply = await connection.handshake(self._rules.hello())
+                self._check_alias(address, node_id, reply.hello)
                 peer_reply = PeerReply(reply.code, reply.message, reply.hello)
                 self._update_status(address, PeerStatus(peer_reply, problem="", node_id=node_id))
                 await asyncio.sleep(self._retry_interval)
         finally:
             await connection.close()
+
+    def _check_alias(self, address: str, node_id: int, hello: raft.hello) -> None:
+        """Raise `HandshakeError` if a new node replies at what looks like another node's address.
+
+        A stranger there may be relaying the hello, so that the cluster forms without that node.
+        """
+        has_other_id = self._rules.is_self(hello) and node_id not in {0, hello.node}
+        has_other_port = address.rpartition(":")[2] != hello.address.rpartition(":")[2]
+        if not hello.cluster_id and (has_other_id or has_other_port):
+            raise HandshakeError(f"it leads to node {hello.node} at {hello.address}; check --peers")
 
     def _update_status(self, address: str, status: PeerStatus) -> None:
         reply = status.reply

@@ -149,6 +149,8 @@ class Responder:
         """The last hello, until the caller tries to prove that it holds the key."""
         self._verified_hello: _ReceivedHello | None = None
         """The last hello, once the caller has proved that it holds the key."""
+        self.deadline = 0.0
+        """The time until which the server accepts the proof."""
         self.caller: hello | None = None
         """The hello of the node at the other end, even if it is rejected. None after a probe."""
         self.peer: hello | None = None

@@ -75,7 +75,7 @@ class Peers:
             self.address,
             self._warn_once,
             self._on_membership,
-            self._on_found,
+            self.on_found,
         )
         self._last_active: dict[int, int] = {}
         self._claim_message = ""
@@ -87,7 +87,7 @@ class Peers:
             rules,
             credentials,
             is_connected=lambda member: self.feature_level(member) is not None,
-            on_found=self._on_found,
+            on_found=self.on_found,
             warn=self._warn_once,
         )
         self._connection_log = ConnectionLog()
@@ -207,10 +207,10 @@ class Peers:
         self.update()
         self._reconnect(hello.node)
 
-    def _on_found(self, hello: raft.hello) -> None:
-        """Connect to a member that has replied to a probe, unless it is already connected.
+    def on_found(self, hello: raft.hello) -> None:
+        """Connect to a member that is known to run, unless it is already connected.
 
-        Use the address that it advertises, because the probed one may be a stranger's.
+        Use the address that it advertises, because a probed one may be a stranger's.
         """
         if self.feature_level(hello.node) is None:
             self._try_address(hello.node, hello.address)

@@ -37,6 +37,9 @@ _RESPONDER_KEY: Final = "kvstore.raft"
 _FORWARDED_TYPES: Final = frozenset({raft.MESSAGE_READ_INDEX, raft.MESSAGE_TRANSFER_LEADER})
 """Types of messages that a follower forwards to the leader on another member's behalf."""
 
+_PROOF_TIMEOUT: Final = 5.0
+"""Seconds from a hello to its proof. A relay could otherwise keep one until it is out of date."""
+
 _JOIN_TIMEOUT: Final = 1.0
 """Seconds to hold the reply to a new member while its directory id is being committed."""
 
@@ -84,12 +87,13 @@ class RaftService(raft.RAFT_V1AsyncServer):
             if context.peer.transport == "udp":  # without a connection, a proof is useless
                 raise AuthError(AuthStat.AUTH_TOOWEAK)
             responder = context.state[_RESPONDER_KEY] = Responder(self._key)
+        responder.deadline = asyncio.get_running_loop().time() + _PROOF_TIMEOUT
         reply: raft.hello_answer = responder.reply_to_hello(arg, self._rules.hello())
         return reply
 
     async def RAFT_PROVE(self, arg: raft.hello_proof, context: Context) -> raft.hello_answer:
         responder: Responder | None = context.state.get(_RESPONDER_KEY)
-        if responder is None:
+        if responder is None or asyncio.get_running_loop().time() > responder.deadline:
             raise AuthError(AuthStat.AUTH_TOOWEAK)
         hello = responder.verify_proof(arg)
         if hello is None:
@@ -223,6 +227,7 @@ class RaftService(raft.RAFT_V1AsyncServer):
         member = self._authenticated_member(context)
         if self._peers is None:
             raise RemoteSystemError
+        self._peers.on_found(member)  # an outdated list of members may have replaced its address
         self._peers.gossip.merge(member.node, arg)
         return self._peers.gossip.report()
 

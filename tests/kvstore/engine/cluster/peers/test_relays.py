@@ -14,11 +14,13 @@ from msgspec import structs
 
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PeerConnection, PeerCredentials
+from kvstore.engine.cluster.peers.discovery import discover_cluster
 from rpcgen_py import AsyncServer, Context, parse_address
 from rpcgen_py.errors import AuthError, RemoteSystemError
 from tests.kvstore.engine.cluster.peers.fake_replicas import (
     CLUSTER,
     FORWARDED_PROGRAM,
+    KEY,
     MEMBERSHIP,
     PeerNode,
     listening_nodes,
@@ -159,3 +161,37 @@ async def test_connection_from_before_a_restart_gains_nothing(
         await wait_for_links(first, second)
         assert relay.handshakes
         assert not relay.gains
+
+
+@pytest.mark.parametrize("peer_id", [0, 2])
+async def test_reflected_hello_does_not_form_cluster_of_one(peer_id: int) -> None:
+    async with listening_nodes(1) as (node,), Relay(node) as relay:
+        # With an id, even the node's own port is not taken for an alias.
+        peers = {f"127.0.0.1:{node.port if peer_id else relay.port}": peer_id}
+        lines: list[str] = []
+        task = asyncio.create_task(
+            discover_cluster(node.rules, PeerCredentials(KEY), peers, lines.append)
+        )
+        await wait_until(lambda: task.done() or "it leads to node 1" in str(lines))
+        assert task.cancel()
+        await asyncio.wait([task])
+
+
+async def test_delayed_proof_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.engine.cluster.peers.raft_service._PROOF_TIMEOUT", -1)
+    async with listening_nodes(1, 2) as (first, second):
+        address = parse_address(second.rules.local_info.address)
+        connection = await PeerConnection.open(address, PeerCredentials(KEY), 30)
+        with pytest.raises(AuthError):
+            await connection.handshake(first.rules.hello())
+        await connection.close()
+
+
+async def test_calls_of_member_correct_its_outdated_address() -> None:
+    async with listening_nodes(1, 2) as (first, second):
+        join(first, second)
+        outdated = structs.replace(second.rules.hello(), address="localhost:1")
+        await wait_for_links(first, second)
+        await asyncio.sleep(0.2)  # the second channel's hello would correct it, too
+        first.connections.on_hello(structs.replace(outdated, incarnation=0))
+        await wait_until(lambda: first.connections.address(2) == second.rules.local_info.address)
