@@ -38,20 +38,23 @@ class Diagnostic:
     def __str__(self) -> str:
         kind = "warning: " if self.severity == "warning" else ""
         location = f"{self.file}:{self.line}:{self.column}" if self.line else self.file
-        header = f"{location}: {kind}{self.message}"
+        header = _printable(f"{location}: {kind}{self.message}")
         if not self.source_line:
             return header
         start = max(0, self.column - 1 - MAX_EXCERPT // 2)
         if len(self.source_line) <= MAX_EXCERPT:
             start = 0
-        excerpt = self.source_line[start : start + MAX_EXCERPT]
-        # Replace control characters, which could garble the terminal, but keep tabs. The caret line
-        # repeats the tabs, so that the caret lines up.
-        excerpt = "".join(char if char.isprintable() or char == "\t" else "?" for char in excerpt)
+        excerpt = _printable(self.source_line[start : start + MAX_EXCERPT])
+        # The caret line repeats the tabs, so that the caret lines up.
         indent = "".join(
             "\t" if char == "\t" else " " for char in excerpt[: self.column - 1 - start]
         )
         return f"{header}\n{excerpt}\n{indent}^"
+
+
+def _printable(text: str) -> str:
+    """Replace control characters, which could garble the terminal."""
+    return "".join(char if char.isprintable() or char in "\t\n" else "?" for char in text)
 
 
 def _diagnostic(
