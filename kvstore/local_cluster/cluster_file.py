@@ -24,6 +24,7 @@ def write_ports(directory: Path, ports: Mapping[int, int]) -> None:
     draft.unlink(missing_ok=True)
     with draft.open("x", encoding="utf-8") as file:  # never follows a link
         file.write(json.dumps(_content(ports), indent=2) + "\n")
+    draft.chmod(0o644)  # whatever the umask, others must not redirect clients
     draft.replace(directory / CLUSTER_FILE)
 
 

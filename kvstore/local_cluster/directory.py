@@ -261,6 +261,8 @@ def _check_path(path: Path) -> None:
         may_be_writable = part != path if status.st_mode & stat.S_ISVTX else os.path.ismount(part)
         if part.is_dir() and is_writable and not may_be_writable:
             raise ClusterError(f"{part}: others can write to it; use chmod go-w, or another --dir")
+        if status.st_mode & stat.S_ISVTX:  # in a user namespace, strangers have the uid of /
+            users = {0, os.geteuid()}
     return None
 
 

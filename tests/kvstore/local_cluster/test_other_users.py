@@ -70,3 +70,12 @@ def test_volume_is_accepted(
 def test_loop_of_links_is_reported(tmp_path: Path) -> None:
     directory = prepare(tmp_path, "ln -sfn link hop")
     assert b"Too many levels" in kvctl("cluster", "stop", f"--dir={directory}").stderr
+
+
+def test_owner_of_mount_is_not_trusted_in_shared_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In a user namespace, root and all strangers have the same uid."""
+    directory = prepare(tmp_path, "chown -R OTHER parent; chmod 1777 parent")
+    monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path / "parent")
+    assert PROGRAM.run(["cluster", "stop", f"--dir={directory}"]) != 0
