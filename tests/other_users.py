@@ -5,9 +5,7 @@ import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
-from tests.machine import has
-
-NOBODY = 65534
+from tests.machine import NOBODY, has
 
 _libc = ctypes.CDLL(None)
 

@@ -67,6 +67,7 @@ class HttpServer:
         self._handler = handler
         self._is_ready = is_ready
         self._acceptors: list[ConnectionAcceptor] = []
+        self.addresses: list[Address] = []
         self._connections: set[HttpConnection] = set()
         self._handshakes = HandshakeQueue(limits.handshake_timeout)
         self._tick_timer: asyncio.TimerHandle
@@ -100,6 +101,7 @@ class HttpServer:
         for listener in listeners:
             acceptor = ConnectionAcceptor(listener, loop, new_protocol, _log_accept_error)
             self._acceptors.append(acceptor)
+            self.addresses.append(listener.address)
         return address.with_endpoint(address.host, listeners[0].address.port)
 
     def _choose_framing(self, data: bytearray, requests: OpenRequests) -> Framing | None:

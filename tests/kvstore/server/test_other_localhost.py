@@ -5,13 +5,16 @@ from __future__ import annotations
 import itertools
 import select
 import socket
-from contextlib import ExitStack, nullcontext
+from contextlib import AsyncExitStack, ExitStack, nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kvstore.cli.quick_get import quick_get
+from kvstore.server import listeners
+from rpcgen_py import Address
 from tests.kvstore.cluster import Kvd, fetch
 from tests.machine import NOBODY, has
 from tests.ports import free_ports
@@ -47,6 +50,7 @@ def can_listen(host: str, port: int, *options: int) -> bool:
 @pytest.mark.parametrize(
     "hosts", ["0.0.0.0", "127.0.0.1", "::", "::1", "", "0.0.0.0 ::0", ":: 127.0.0.2"]
 )
+@pytest.mark.needs("other users")
 def test_stranger_cannot_listen_beside_node(tmp_path: Path, hosts: str) -> None:
     port, http_port = free_ports(2)
     words = [f"--listen={host}" for host in hosts.split()]
@@ -100,3 +104,21 @@ def test_quick_get_avoids_stranger(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("::1", port), family=socket.AF_INET6) as stranger:
         assert quick_get([f"--server=localhost:{port}", "get", "k"]) is None
         assert not select.select([stranger], [], [], 0)[0]
+
+
+async def test_other_addresses_of_advertised_name_are_reserved(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    (port,) = free_ports(1)
+    addrinfos = [(socket.AF_INET, (ip, port)) for ip in ("127.0.0.2", "127.0.0.3")]
+    monkeypatch.setattr(listeners, "resolve_async", AsyncMock(return_value=addrinfos))
+    for ip, is_behind_proxy in ("127.0.0.2", False), ("127.0.0.4", True):
+        async with AsyncExitStack() as stack:
+            await listeners.reserve_ports([Address("tcp", ip, port)], f"db:{port}", stack)
+            assert can_listen("127.0.0.3", port, socket.SO_REUSEADDR) == is_behind_proxy
+
+
+@pytest.mark.slow
+def test_port_0_is_reserved(tmp_path: Path) -> None:
+    with Kvd(tmp_path, "--listen=tcp://127.0.0.1:0") as node:
+        assert not can_listen("::1", node.port)
