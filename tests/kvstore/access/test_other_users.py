@@ -1,4 +1,4 @@
-"""What SECURITY.md says that another user of a node's host cannot do, tried as that user."""
+"""Attacks by another user of a node's host, which SECURITY.md says must fail."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ SHAPES = {
     "fragments": (bytes(40), bytes(40) + SMALL),
     "undecodable": (b"", request(ECHO, b"slow garbage")),
 }
-"""What a peer sends in advance, and what it sends at the same moment as the others."""
+"""The bytes that a peer sends in advance, and those sent at the same moment as the others."""
 
 
 class SlowDecoding(AsyncService):
