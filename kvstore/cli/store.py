@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from kvstore._generated.kv import KV_WANT_COUNT, KV_WANT_NAMESPACES
 from kvstore.client import reads
 from kvstore.client._generated.store import Store
+from kvstore.client.flow import LINEARIZABLE
 from kvstore.client.outages import NO_RETRY, retry_after_outages
-from kvstore.client.validation import FRESHNESS, key_range
+from kvstore.client.validation import key_range
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,9 +41,7 @@ class LowLevelStore(Store):
         attempt = partial(runner.run, call, self.timeout)
         return self._driver.drive(retry_after_outages(runner, attempt, retry_until))
 
-    def newest_revision(
-        self, keys: kv_key_range, freshness: Freshness = FRESHNESS["linearizable"]
-    ) -> int:
+    def newest_revision(self, keys: kv_key_range, freshness: Freshness = LINEARIZABLE) -> int:
         """Return the cluster's revision. You need only the right to read `keys`."""
         return self.run(reads.page(reads.range_op(keys, want=KV_WANT_COUNT), freshness)).revision
 
@@ -50,7 +49,7 @@ class LowLevelStore(Store):
         self,
         keys: kv_key_range,
         revision: int = 0,
-        freshness: Freshness = FRESHNESS["linearizable"],
+        freshness: Freshness = LINEARIZABLE,
     ) -> Iterator[bytes]:
         """Yield the namespaces that contain any of these keys, except the default namespace."""
         operation = reads.range_op(keys, revision=revision, want=KV_WANT_NAMESPACES)
