@@ -16,7 +16,6 @@ from kvstore.errors import (
     NoSpaceError,
     ProtocolError,
     SessionExpiredError,
-    StaleNodeError,
     TlsHandshakeError,
 )
 
@@ -34,7 +33,6 @@ OUTAGE_ERRORS: Final = (
     NoSpaceError,
     ProtocolError,
     SessionExpiredError,
-    StaleNodeError,
     TlsHandshakeError,
 )
 """Errors that clear up once the nodes, their hosts and the network recover."""

@@ -20,7 +20,7 @@ import kvstore
 from kvstore._generated import kv
 from kvstore.client.retry import TRANSIENT
 from kvstore.client.validation import Consistency
-from kvstore.errors import KvError, LeaseNotFoundError, StaleNodeError
+from kvstore.errors import KvError, LeaseNotFoundError
 from rpcgen_py.errors import ConnectError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.transport.client import connect
 from tests.kvstore.changes import compare, put_op, single, txn_op
@@ -321,7 +321,7 @@ class StaleReader(ImpatientClient):
     """A client that reads with bounded staleness, from a node's shared memory if possible."""
 
     local_cache = True
-    expected = (*TRANSIENT, StaleNodeError)
+    expected = TRANSIENT
 
     def _call(self, store: kvstore.Store) -> None:
         key = self._random.choice(self._keys())

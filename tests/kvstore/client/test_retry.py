@@ -50,7 +50,7 @@ FINAL = [
 
 @pytest.mark.parametrize(
     "kind",
-    [errors.NodeFailedError, errors.ProtocolError, errors.StaleNodeError, errors.WrongClusterError],
+    [errors.NodeFailedError, errors.ProtocolError, errors.WrongClusterError],
 )
 def test_failed_nodes_are_tried_only_once(kind: type[KvError]) -> None:
     plan = make_plan(NodeSelector([A, B]), repeatable=True)
@@ -62,6 +62,15 @@ def test_failed_nodes_are_tried_only_once(kind: type[KvError]) -> None:
     assert next_address(plan) == B
     with pytest.raises(kind):
         plan.record_error(kind("b"), 0.0)
+
+
+def test_read_with_max_age_waits_for_an_election() -> None:
+    plan = make_plan(NodeSelector([A, B]), repeatable=True)
+    for address in (A, B):
+        assert next_address(plan) == address
+        plan.record_error(errors.StaleNodeError("no leader"), 0.0)
+    assert isinstance(plan.next(0.0), Sleep)
+    assert next_address(plan) == A
 
 
 @pytest.mark.parametrize("error", FINAL, ids=lambda error: type(error).__name__)

@@ -251,17 +251,10 @@ class ReadCoordinator:
         if ready:
             self._respond(ready)
 
-    def _respond(self, ready: Sequence[tuple[list[Read], int]]) -> None:
-        now = self._clock.now()
-        for reads, sent_at in ready:
-            age_ms = (now - sent_at) // _MS + 1
-            for read in reads:
-                if read.max_age_ms is None:
-                    read.respond(_NEWEST)
-                elif age_ms <= read.max_age_ms:
-                    read.respond(ReadIndexResult(age_ms))
-                else:
-                    read.respond(_stale_error(age_ms))
+    def _respond(self, reads: list[Read]) -> None:
+        # A round begins after its reads, so it satisfies any maximum age, however long it takes.
+        for read in reads:
+            read.respond(_NEWEST)
         if self.reads.permitted and not self._is_responding:
             self._is_responding = True
             self._scheduler.call_soon(self._respond_to_more)
@@ -269,7 +262,7 @@ class ReadCoordinator:
     def _respond_to_more(self) -> None:
         self._is_responding = False
         if self.reads.permitted:
-            self._respond((self.reads.take_permitted(),))
+            self._respond(self.reads.take_permitted())
 
     def on_leader_changed(self) -> None:
         """Give up the lease, and request read indexes from the new leader."""
@@ -317,7 +310,9 @@ class ReadCoordinator:
 
     def _timeout_error(self, read: Read) -> NodeError:
         if read.max_age_ms is not None:
-            return _stale_error(self._age_ms())
+            age_ms = self._age_ms()
+            age = "unknown" if age_ms == kv.KV_AGE_UNKNOWN else f"{age_ms} ms"
+            return stale_error(f"this node reaches no leader, and the age of its state is {age}")
         return self._view.timeout_error(
             "the read waited", executed=kv.KV_EXECUTED_NO, is_change=False
         )
@@ -327,11 +322,6 @@ class ReadCoordinator:
         for read in list(self.reads):
             read.respond(error)
         self.reads.drop_finished()
-
-
-def _stale_error(age_ms: int) -> NodeError:
-    age = "unknown" if age_ms == kv.KV_AGE_UNKNOWN else f"{age_ms} ms"
-    return stale_error(f"this node's state is too old: its age is {age}")
 
 
 class Read(Waiter[ReadIndexResult]):
@@ -380,7 +370,7 @@ class ReadIndexQueue:
 
         A heap of read index, serial number, start time of the round, and its reads.
         """
-        self.permitted: deque[tuple[list[Read], int]] = deque()
+        self.permitted: deque[list[Read]] = deque()
         """Reads whose index is applied, but whose responses are deferred to let other work run."""
         self._indexed_count = 0
         """The number of reads in `awaiting_apply` and `permitted`."""
@@ -393,7 +383,7 @@ class ReadIndexQueue:
             yield from self.round.reads
         for _, _, _, reads in self.awaiting_apply:
             yield from reads
-        for reads, _ in self.permitted:
+        for reads in self.permitted:
             yield from reads
 
     def __len__(self) -> int:
@@ -448,35 +438,34 @@ class ReadIndexQueue:
             ]
             self.round = None
 
-    def on_applied(self, index: int) -> list[tuple[list[Read], int]]:
-        """Return the reads whose index is at most `index`, with the start times of their rounds.
+    def on_applied(self, index: int) -> list[Read]:
+        """Return the reads whose index is at most `index`.
 
         If a round has many reads, return the first one of each connection, and move the others to
         `permitted`.
         """
         heap = self.awaiting_apply
-        ready: list[tuple[list[Read], int]] = []
+        ready: list[Read] = []
         while heap and heap[0][0] <= index:  # the lowest read index
             _, _, sent_at, reads = heappop(heap)
             if len(reads) > _MAX_AT_ONCE:
                 reads, later_reads = _split_by_connection(reads)
                 if later_reads:
-                    self.permitted.append((later_reads, sent_at))
+                    self.permitted.append(later_reads)
             self._indexed_count -= len(reads)
             if self.fresh_at is None or sent_at > self.fresh_at:
                 self.fresh_at = sent_at
-            if reads:
-                ready.append((reads, sent_at))
+            ready += reads
         return ready
 
-    def take_permitted(self) -> tuple[list[Read], int]:
+    def take_permitted(self) -> list[Read]:
         """Remove and return some of the `permitted` reads."""
-        reads, sent_at = self.permitted.popleft()
+        reads = self.permitted.popleft()
         if len(reads) > _MAX_AT_ONCE:
-            self.permitted.appendleft((reads[_MAX_AT_ONCE:], sent_at))
+            self.permitted.appendleft(reads[_MAX_AT_ONCE:])
             reads = reads[:_MAX_AT_ONCE]
         self._indexed_count -= len(reads)
-        return reads, sent_at
+        return reads
 
     def take_expired(self, now: int) -> list[Read]:
         """Return the reads whose deadline has passed. The caller must respond to them."""
@@ -497,10 +486,10 @@ class ReadIndexQueue:
             self.round.reads[:] = [read for read in self.round.reads if read.callback is not None]
         for _, _, _, reads in self.awaiting_apply:
             reads[:] = [read for read in reads if read.callback is not None]
-        for reads, _ in self.permitted:
+        for reads in self.permitted:
             reads[:] = [read for read in reads if read.callback is not None]
         self._indexed_count = sum(len(reads) for _, _, _, reads in self.awaiting_apply)
-        self._indexed_count += sum(len(reads) for reads, _ in self.permitted)
+        self._indexed_count += sum(len(reads) for reads in self.permitted)
 
 
 def _split_by_connection(reads: list[Read]) -> tuple[list[Read], list[Read]]:

@@ -178,6 +178,14 @@ def test_serializable_read_returns_the_age_of_the_state() -> None:
     assert group.read(follower, kv.KV_SERIALIZABLE)[0].age_ms >= 1200
 
 
+def test_max_age_may_be_shorter_than_a_round() -> None:
+    group, _ = Group.settled(3)
+    follower = group.followers()[0]
+    for _ in range(20):
+        group.run(2 * MS)
+        assert group.wait_for(group.read(follower, kv.KV_SERIALIZABLE, max_age_ms=1)) == NEWEST
+
+
 def test_only_voter_permits_reads_at_once() -> None:
     leader = Group(1).settle()
     for consistency in (kv.KV_LINEARIZABLE, kv.KV_LEASE, kv.KV_SERIALIZABLE):
