@@ -112,9 +112,12 @@ wait "$first_node" || true
 processes=${processes%"$first_node "}
 run "kvctl --server=localhost:$2 get mykey"
 
-act "An application on the same host reads that key from shared memory"
-run "export KVCTL_SERVER=localhost:$2,localhost:$3"
+act "An application next to a follower reads that key from shared memory"
+kvctl --server="localhost:$2" status -o json | grep -q '"role": *"leader"' && follower=$3 || follower=$2
+run "grep -o 'store.get.*' examples/store/hot_key_reader.py"
+run "export KVCTL_SERVER=localhost:$follower"
 run "python examples/store/hot_key_reader.py mykey"
+echo "# Without max_age, a get is strongly consistent, and uses shared memory only on the leader's host."
 
 act "The compiler turns calc.x into codecs, client stubs and server skeletons"
 run "grep 'int ADD' interfaces/calc.x"

@@ -19,7 +19,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
@@ -134,11 +133,13 @@ KEYS = hot.keys(100)
 ITEMS = {key: hot.value(key) for key in KEYS}
 COLD_KEYS = hot.keys(20_000, "cold")
 # The ways to get a key. The memo has the client's own copies of hot keys, so a hit only checks that
-# they are current. Each hit reads the boot clock, to check that the node's lease is still valid.
+# they are current. Each hit reads the boot clock, to check the age or the node's lease.
+# All gets but those of `LEASE` pass `max_age=1`.
 DICT = "dict.get"
 CLOCK = "the boot clock alone"
 MEMO = "a hit, with the memo"
 NO_MEMO = "a hit, without the memo"
+LEASE = "a strongly consistent hit, with the memo"
 MISS = "a miss"
 RPC = "our RPC over a Unix socket, cache off"
 PYLIBMC = "pylibmc over a Unix socket"
@@ -176,7 +177,8 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], Figures]:
         for name, way in (("again", MEMO), ("first", NO_MEMO), ("redis", REDIS_PY))
         if way in timings
     }
-    for read, own_way in (("again", MEMO), ("first", NO_MEMO), ("miss", MISS), ("call", RPC)):
+    own_ways = {"again": MEMO, "first": NO_MEMO, "lease": LEASE, "miss": MISS, "call": RPC}
+    for read, own_way in own_ways.items():
         figures[f"us.{read}"] = timings[own_way].median * 1e6
         for peer, other_way in (("redis", REDIS_PY), ("memcached", PYLIBMC)):
             if other_way in timings:
@@ -197,7 +199,7 @@ def _open_cold_store(stack: ExitStack, address: str) -> CachedStore:
 
 
 def _open_stores(stack: ExitStack, address: str) -> dict[str, Store]:
-    """Put the hot keys. Return three stores that read them in different ways."""
+    """Put the hot keys. Return a store for each way to read them."""
     with_memo, without_memo = (
         stack.enter_context(kvstore.connect(address, local_cache=True)) for _ in range(2)
     )
@@ -217,7 +219,7 @@ def _open_stores(stack: ExitStack, address: str) -> dict[str, Store]:
     without_memo.get(KEYS[0], consistency="lease")
     if reader.hits != 1:
         raise RuntimeError("the store did not read from shared memory")
-    return {MEMO: with_memo, NO_MEMO: without_memo, RPC: rpc}
+    return {MEMO: with_memo, LEASE: with_memo, NO_MEMO: without_memo, RPC: rpc}
 
 
 def _start_peers(stack: ExitStack, sockets: Path) -> tuple[dict[str, Get], dict[str, str]]:
@@ -254,10 +256,13 @@ def _read_clock() -> None:
 
 
 def _create_store_turn(name: str, store: Store) -> Callable[[], None]:
-    # All stores use the consistency "lease", which is the default of those with a local cache.
-    get = store.get if isinstance(store, CachedStore) else partial(store.get, consistency="lease")
+    get = store.get
 
     def turn() -> None:
+        for key in KEYS:
+            get(key, max_age=1)
+
+    def plain_turn() -> None:
         for key in KEYS:
             get(key)
 
@@ -265,7 +270,7 @@ def _create_store_turn(name: str, store: Store) -> Callable[[], None]:
         item = get(key)
         if item is None or item.value != value:
             raise RuntimeError(f"{name}: the value differs from the one put")
-    return turn
+    return plain_turn if name == LEASE else turn
 
 
 def _create_miss_turn(store: CachedStore) -> Callable[[], None]:
@@ -274,7 +279,7 @@ def _create_miss_turn(store: CachedStore) -> Callable[[], None]:
     def turn() -> None:
         old_fallbacks = cache.fallbacks
         for key in islice(cold_keys, len(KEYS)):
-            get(key)
+            get(key, max_age=1)
         if cache.fallbacks - old_fallbacks != len(KEYS) or not cache.is_alive:
             raise RuntimeError(f"{MISS}: not every get missed a live segment: {cache.reason}")
 

@@ -4,7 +4,7 @@
     $ kvctl put colour red
     $ python3 hot_key_reader.py colour
     colour: red
-    9998 of 10000 reads came from shared memory, and the median read took 1.6 µs
+    9998 of 10000 reads came from shared memory, and the median read took 2.0 µs
 
 The figures vary. The first reads are RPC calls, from which the node learns that the key is hot.
 """
@@ -29,9 +29,8 @@ def main() -> None:
         with kvstore.connect(local_cache=True) as store:
             for _ in range(READS):
                 start = time.perf_counter()
-                # A lease read sees every acknowledged write, provided that the hosts' clocks run
-                # at nearly the same rate, so you need no cache of your own.
-                item = store.get(key, consistency="lease")
+                # The value is at most a second old, whichever node runs on this host.
+                item = store.get(key, max_age=1)
                 durations.append(time.perf_counter() - start)
             print(f"{key}: {item.text if item else 'no such key'}")
             print(

@@ -48,7 +48,7 @@ def with_documented_figures(output: str) -> str:
     output = re.sub(rf"\b(uid[ =]){os.getuid()}\b", r"\g<1>1000", output)
     output = re.sub(rf"\bgid={os.getgid()}\b", "gid=1000", output)
     return re.sub(
-        r"^\d{4,} (of 10000 .*) [\d.]+ µs$", r"9998 \1 1.6 µs", output, flags=re.MULTILINE
+        r"^\d{4,} (of 10000 .*) [\d.]+ µs$", r"9998 \1 2.0 µs", output, flags=re.MULTILINE
     )
 
 
