@@ -32,7 +32,7 @@ export XDG_STATE_HOME="$directory" XDG_RUNTIME_DIR="$directory" KVCTL_TIMEOUT=60
 cd "$directory"
 mkdir -p interfaces examples/c examples/store
 cp "$project"/interfaces/calc.x "$project"/interfaces/kv.x interfaces
-cp "$project"/examples/c/Makefile "$project"/examples/c/*.c examples/c
+cp "$project"/examples/c/Makefile "$project"/examples/c/*.[ch] examples/c
 cp "$project"/examples/store/hot_key_reader.py examples/store
 
 act() {

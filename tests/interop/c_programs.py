@@ -189,7 +189,7 @@ def copy_examples(directory: Path) -> Path:
     """Copy the sources of the examples, as they are in a new checkout. Return their directory."""
     require_tools()
     examples = directory / "examples" / "c"
-    built_files = shutil.ignore_patterns("build", "*_client")
+    built_files = shutil.ignore_patterns("build", "*_client", "hot_key_reader")
     shutil.copytree(PROJECT / "examples" / "c", examples, ignore=built_files)
     (directory / "interfaces").symlink_to(PROJECT / "interfaces")
     return examples
