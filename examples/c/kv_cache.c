@@ -642,10 +642,16 @@ static int get_from_nodes(kv_cache *cache, unsigned max_age_ms, int64_t deadline
         load_time(&cache->segment, KNOWN_AT) >= cache->servers[cache->local].avoid_until)
         cache->current = cache->local;
     int64_t timeout = cache->timeout / 5;
+    bool was_restored = false;
     for (size_t attempt = 1;; attempt++) {
         struct server *server = &cache->servers[cache->current];
         int code = ask_for_key(cache, server, max_age_ms, timeout);
+        was_restored |= code == KV_FUTURE_REVISION;
         switch (code) {
+        case KV_OK: case KV_NOT_FOUND:
+            if (was_restored)
+                cache->min_revision = cache->reply.header.revision;
+            return code;
         case KV_STALE:           /* the bound may be shorter than a round trip between the nodes */
         case KV_FUTURE_REVISION: /* the store was restored from a backup */
             max_age_ms = 0;      /* a linearizable read satisfies any bound */
@@ -766,8 +772,6 @@ int kv_cache_get(kv_cache *cache, const char *key, size_t key_size, unsigned max
         code = take_value(cache, result);
     if (code != KV_OK && code != KV_NOT_FOUND)
         result->error = cache->error;
-    else if (cache->reply.header.revision < cache->min_revision) /* only after a restore */
-        cache->min_revision = cache->reply.header.revision;
     if (segment->data && SLOT_NAME * 8 + cache->name_size + result->size > segment->header[SLOT_BYTES])
         miss = "the key and its value do not fit into a slot; raise kvd --cache-slot-size";
     result->miss_reason = miss;
