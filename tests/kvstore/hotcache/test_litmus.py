@@ -19,6 +19,9 @@ from typing import NamedTuple
 
 import pytest
 
+from kvstore.hotcache.layout import GATE, KNOWN_AT, STATE_BYTES
+from tests.interop.c_reader import GEOMETRY, build_driver, c_reader, fake_node
+
 HERD = shutil.which(Path(__file__).parents[3] / "build/herd/herd7") or shutil.which("herd7")
 
 pytestmark = [
@@ -43,7 +46,11 @@ SCENARIOS = {
     "old version, new record": [PUT, "~version?6 lease?1 version?6 ~record?1 version?6"],
     "new version, old record": [PUT, "~version?8 lease?1 version?8 ~record?0 version?8"],
     "new version, old state": [f"~state=1 {PUT}", "~version?8 gate?1 version?8 ~state?0"],
+    "copy first, new record": [PUT, "version?6 record?1 gate?1 version?6"],
+    "copy first, old record": [PUT, "version?8 record?0 gate?1 version?8"],
 }
+C_SCENARIOS = [name for name in SCENARIOS if name.startswith(("age", "own write", "copy first"))]
+"""The scenarios whose last process is examples/c/kv_cache.c."""
 
 BARRIER = "DMB ISH"
 
@@ -70,7 +77,7 @@ class Variant(NamedTuple):
 
 VARIANTS = {
     "both barriers": Variant(BARRIER, BARRIER, is_wrong=False),
-    "hot_get.c": Variant("", BARRIER, is_wrong=False, read="LDAPR"),
+    "kv_cache.c": Variant("", BARRIER, is_wrong=False, read="LDAPR"),
     "none before reads": Variant("", BARRIER, is_wrong=True),
     "none after writes": Variant(BARRIER, "", is_wrong=True),
 }
@@ -127,3 +134,20 @@ def test_both_barriers_are_needed_and_enough(scenario: str, variant: str, tmp_pa
 @pytest.mark.parametrize("variant", LOCK_VARIANTS)
 def test_release_and_acquire_make_a_barrier(variant: str, tmp_path: Path) -> None:
     assert is_allowed(SHORTEST, LOCK_VARIANTS[variant], tmp_path) == LOCK_VARIANTS[variant].is_wrong
+
+
+@pytest.mark.needs("hot keys")
+def test_c_reader_loads_words_as_in_scenarios(tmp_path_factory: pytest.TempPathFactory) -> None:
+    driver = build_driver(tmp_path_factory.getbasetemp())
+    loads: list[int] = []
+    with fake_node() as node, c_reader(driver, node.address) as reader:
+        reader.run("require", 1)
+        assert reader.get(b"k", on_load=loads.append).is_hit  # checks that each is an acquire
+        slot = (GEOMETRY.slots_offset + node.writer.slots[b"\0k"] * GEOMETRY.slot_bytes) // 8
+    assert set(loads) >= set(range(slot, slot + 8))
+    words = {"state": STATE_BYTES.start // 8, "known": KNOWN_AT, "gate": GATE}
+    words |= {"version": slot, "record": slot + 7}
+    for scenario in C_SCENARIOS:
+        later_loads = iter(loads)
+        for name in re.findall(r"(\w+)\?", SCENARIOS[scenario][-1]):
+            assert words[name] in later_loads, scenario

@@ -1,0 +1,142 @@
+"""The C reader of hot keys next to real nodes."""
+
+from __future__ import annotations
+
+import grp
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kvstore
+from kvstore._generated import kv
+from tests.interop.c_reader import c_reader
+from tests.kvstore.cluster import Cluster, Kvd
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdNodes
+from tests.machine import NOBODY
+
+pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.slow]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kvd]:
+    with Kvd(tmp_path_factory.mktemp("node"), "--cache-slot-size=4096") as node:
+        yield node
+
+
+@pytest.fixture(scope="module", params=["built-in", "etcd"])
+def nodes(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    directory = tmp_path_factory.mktemp("nodes")
+    if request.param == "etcd":
+        with EtcdCluster(directory) as etcd, EtcdNodes(etcd) as nodes:
+            yield nodes
+    else:
+        with Cluster(directory) as cluster:
+            yield cluster
+
+
+@pytest.mark.never_retried
+def test_every_node_has_hits_and_shows_required_writes(driver: Path, nodes: Cluster) -> None:
+    with kvstore.connect(nodes.servers, timeout=60) as store:
+        for node in nodes.nodes.values():
+            with c_reader(driver, node.server) as reader:
+                assert reader.wait_for_hit(b"absent").code == kv.KV_NOT_FOUND
+                for number in range(10):
+                    value = b"%d" % number
+                    revision = store.put("k", value).revision
+                    reader.run("require", revision)
+                    assert reader.get(b"k")[:3] == (kv.KV_OK, value, revision)
+                    assert reader.wait_for_hit(b"k")[:3] == (kv.KV_OK, value, revision)
+
+
+def test_own_write_is_visible_after_max_age_or_on_request(driver: Path, nodes: Cluster) -> None:
+    local = 1 if isinstance(nodes, EtcdNodes) else nodes.followers()[0]
+    others = nodes.servers_of(nodes.others(local))
+    servers = f"{nodes.nodes[local].server},{others}"
+    with (
+        kvstore.connect(others, timeout=60) as store,
+        c_reader(driver, servers, timeout_ms=5000) as waiting,
+        c_reader(driver, servers, timeout_ms=5000) as requiring,
+    ):
+        store.put("own", "old")
+        waiting.wait_for_hit(b"own")
+        requiring.wait_for_hit(b"own")
+        with nodes.nodes[local].paused():
+            requiring.run("require", store.put("own", "new").revision)
+            assert requiring.get(b"own").value == b"new"
+            time.sleep(0.1)
+            assert waiting.get(b"own", 100).value == b"new"
+        assert requiring.wait_for_hit(b"own").value == b"new"
+
+
+def test_restarts_leak_nothing(driver: Path, tmp_path: Path) -> None:
+    path = tmp_path / "s"  # on a Unix socket, the first write to a dead node raises SIGPIPE
+    with (
+        Kvd(tmp_path / "node", "--listen=localhost", f"--listen=unix://{path}") as node,
+        c_reader(driver, str(path), timeout_ms=1000) as reader,
+    ):
+        process, descriptors = Path(f"/proc/{reader.process.pid}"), set()
+        for number, end in enumerate([node.kill, node.stop, node.kill]):
+            end()
+            assert reader.get(b"cold").code == kv.KV_UNAVAILABLE
+            node.start()
+            node.ctl("put", "k", str(number))
+            assert reader.wait_for_hit(b"k").value == b"%d" % number
+            assert (process / "maps").read_text().count("shm/sunrpc-kv-") == 2
+            descriptors.add(len(list((process / "fd").iterdir())))
+        assert len(descriptors) == 1
+
+
+def test_value_must_fit_slot(driver: Path, node: Kvd) -> None:
+    full = b"v" * (4096 - 56 - 1 - len("k"))  # the slot's header, and the namespace's length
+    with kvstore.connect(node.server, timeout=60) as store, c_reader(driver, node.server) as reader:
+        store.put("k", full)
+        assert reader.wait_for_hit(b"k").value == full
+        store.put("k", full + b"v")
+        result = reader.get(b"k")
+        assert result.value == full + b"v"
+        assert "--cache-slot-size" in result.miss_reason
+
+
+def test_namespaces_are_separate(driver: Path, node: Kvd) -> None:
+    for name in ("", "a", "n" * kv.KV_NAME_MAX):
+        with (
+            kvstore.connect(node.server, namespace=name, timeout=60) as store,
+            c_reader(driver, node.server, namespace=name) as reader,
+        ):
+            store.put("n", name)
+            assert reader.get(b"n", 0).value == reader.wait_for_hit(b"n").value == name.encode()
+
+
+def test_threads_and_forked_child_get_their_own_replies(driver: Path, node: Kvd) -> None:
+    with kvstore.connect(node.server, timeout=60) as store, c_reader(driver, node.server) as reader:
+        for key in "abcd":
+            store.put(key, key)
+        reader.wait_for_hit(b"a")
+        reader.run("concurrent")
+
+
+@pytest.mark.needs("other users")
+def test_other_user_needs_cache_group(driver: Path, tmp_path: Path) -> None:
+    with (
+        Kvd(tmp_path, f"--cache-group={grp.getgrgid(NOBODY).gr_name}") as node,
+        c_reader(driver, node.server) as member,
+        c_reader(driver, node.server) as stranger,
+    ):
+        for reader, group in ((member, NOBODY), (stranger, NOBODY - 1)):
+            reader.run("group", group)
+            reader.run("user", NOBODY)
+        member.wait_for_hit(b"k")
+        result = stranger.get(b"k")
+        assert result.code == kv.KV_NOT_FOUND
+        assert "no permission" in result.miss_reason
+
+
+@pytest.mark.needs("namespaces")
+def test_other_time_namespace_has_no_hits(driver: Path, node: Kvd) -> None:
+    wrapper = ["unshare", "--time", "--boottime=-5", "--kill-child"]
+    with c_reader(driver, node.server, wrapper=wrapper) as reader:
+        assert "time namespace" in reader.get(b"absent").miss_reason
