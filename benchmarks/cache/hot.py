@@ -9,6 +9,8 @@ from kvstore.client._generated.store import CachedStore
 
 VALUE_BYTES = 256
 MAX_WARM_UP = 20.0
+LARGE_CACHE = f"--cache-size={32 << 20}"
+"""The option of kvd with which 1,000 keys fit without evictions, even in a container."""
 
 
 def keys(count: int, kind: str = "hot") -> list[bytes]:

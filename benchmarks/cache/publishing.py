@@ -109,7 +109,7 @@ def _create_put(key: bytes) -> bytes:
 
 
 def _create_node(directory: Path, *options: str) -> Cluster:
-    return Cluster(directory, nodes=1, options=options)
+    return Cluster(directory, nodes=1, options=[hot.LARGE_CACHE, *options])
 
 
 def _measure_puts(directory: Path, node: Cluster, kind: str) -> _Puts:

@@ -39,7 +39,7 @@ def run(directory: Path, *, quick: bool) -> list[Row]:
     rounds, seconds = (1, 0.1) if quick else (ROUNDS, SECONDS)
     rounds_by_case: dict[str, list[_Round]] = {ONE: [], TWO: [], BUSY: []}
     with ExitStack() as stack:
-        node = stack.enter_context(Cluster(directory, nodes=1))
+        node = stack.enter_context(Cluster(directory, nodes=1, options=[hot.LARGE_CACHE]))
         address = f"localhost:{node.port}"
         with kvstore.connect(address) as store:
             for key in hot.keys(KEYS):
