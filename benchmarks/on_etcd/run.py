@@ -47,7 +47,7 @@ def run(*, quick: bool) -> Section:
     directory = Path(tempfile.mkdtemp(prefix="bench-etcd-", dir=Path.cwd()))
     try:
         build(directory)
-        with Etcd(directory / "etcd") as etcd, _kvd(etcd.port) as port:
+        with Etcd(directory / "etcd") as etcd, running_kvd(etcd.port) as port:
             for load in LOADS:
                 pairs = [
                     (
@@ -67,7 +67,7 @@ def run(*, quick: bool) -> Section:
 
 
 @contextmanager
-def _kvd(etcd_port: int) -> Iterator[int]:
+def running_kvd(etcd_port: int) -> Iterator[int]:
     """Run a node that uses the etcd member at `etcd_port`. Yields the node's port."""
     (port,) = free_ports(1)
     words = [f"--engine=etcd://127.0.0.1:{etcd_port}", f"--port={port}", "--no-rpcbind"]
