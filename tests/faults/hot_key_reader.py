@@ -11,6 +11,7 @@ value. For all other checks, it records the gets that `GetSampler` selects.
 
 from __future__ import annotations
 
+import logging
 import os
 import random
 import sys
@@ -146,6 +147,8 @@ class LocalReader:
 
 
 def main(servers: str, path: str, seed: str, *keys: str) -> None:
+    # Faults make gets miss for long, but any other warning fails the test.
+    logging.getLogger("kvstore.client").addFilter(lambda record: "gets miss" not in record.msg)
     stopped = threading.Event()
 
     def wait() -> None:
