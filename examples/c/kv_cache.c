@@ -652,11 +652,10 @@ static int get_from_nodes(kv_cache *cache, unsigned max_age_ms, int64_t deadline
             if (was_restored)
                 cache->min_revision = cache->reply.header.revision;
             return code;
-        case KV_STALE:           /* the bound may be shorter than a round trip between the nodes */
         case KV_FUTURE_REVISION: /* the store was restored from a backup */
             max_age_ms = 0;      /* a linearizable read satisfies any bound */
             break;
-        case KV_BUSY: case KV_DEADLINE: case KV_NO_QUORUM: case KV_NOT_LEADER:
+        case KV_BUSY: case KV_DEADLINE: case KV_NO_QUORUM: case KV_NOT_LEADER: case KV_STALE:
         case KV_UNAVAILABLE: case KV_FAILED: case KV_WRONG_CLUSTER:
             break;
         default:

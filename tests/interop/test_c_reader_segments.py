@@ -96,8 +96,8 @@ def test_only_a_restore_lowers_the_revision(node: FakeNode, reader: CReader, cod
     node.server.script["GET"] = [error(code, "no"), item(b"k", FROM_NODE)]
     reader.run("require", 100)
     assert reader.get(b"k").value == FROM_NODE
-    assert node.server.calls["GET"][1].header.consistency == kv.KV_LINEARIZABLE
-    assert reader.get(b"k").is_hit == (code == kv.KV_FUTURE_REVISION)
+    is_linearizable = node.server.calls["GET"][1].header.consistency == kv.KV_LINEARIZABLE
+    assert is_linearizable == reader.get(b"k").is_hit == (code == kv.KV_FUTURE_REVISION)
 
 
 @pytest.mark.never_retried
