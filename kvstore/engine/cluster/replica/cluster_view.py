@@ -91,14 +91,17 @@ class ClusterView:
     def choose_preferred_followers(self) -> None:
         """Choose the followers to which the leader sends new entries at once.
 
-        Pick just enough for a majority, preferring those that were recently active.
+        Pick just enough for a majority, preferring those that were recently active, and among them
+        those of the newest quorum. Their head start keeps the choice stable among equal followers.
         """
-        state = self._replica.state_machine.conf_state
+        state, core = self._replica.state_machine.conf_state, self._replica.raft.state
+        # A commit counts more than a read, which says nothing about a follower's disk.
+        fastest = core.commit_quorum or core.read_quorum or core.preferred_followers or ()
         cutoff = self._clock.now() - self._recent_ns
         preferred: set[int] = set()
         for voters in (state.voters, state.voters_outgoing):
             peers = [node_id for node_id in voters if node_id != self._node_id]
-            # Recently active peers first. The sort is stable, so the choice rarely changes.
+            peers.sort(key=lambda node_id: node_id not in fastest)
             peers.sort(key=lambda node_id: (self._network.last_active(node_id) or 0) < cutoff)
             # This node counts towards the majority if it is a voter.
             preferred.update(peers[: len(voters) // 2 + (self._node_id not in voters)])
