@@ -11,12 +11,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from kvstore.engine.cluster.replica.interfaces import DiskThread, Scheduler, SnapshotChunk
+from kvstore._generated import raft
+from kvstore.engine.cluster.replica.interfaces import DiskThread, Scheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kvstore._generated import raft
     from kvstore.engine.cluster.replica.interfaces import ChunkPort
     from kvstore.storage.snapshots import CheckedFile
 
@@ -90,8 +90,9 @@ class SnapshotSender:
 
     def _send(self, offset: int, next_offset: int | None, data: bytes) -> None:
         """Send a chunk. The reply should contain `next_offset`, or any offset if that is None."""
-        chunk = SnapshotChunk(self._message, self._id, offset, self._total, data)
-        self._network.send(self._message.to, chunk, partial(self._on_reply, next_offset))
+        message = self._message
+        chunk = raft.snapshot_chunk(message.from_, message, self._id, offset, self._total, data)
+        self._network.send(message.to, chunk, partial(self._on_reply, next_offset))
 
     def _on_reply(self, next_offset: int | None, progress: raft.snapshot_progress | None) -> None:
         self._in_flight -= 1

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from kvstore.engine.cluster.peers.connection import PeerConnection
     from kvstore.engine.cluster.peers.link import MemberChannel
-    from kvstore.engine.cluster.replica.interfaces import HashedRange, SnapshotChunk
+    from kvstore.engine.cluster.replica.interfaces import HashedRange
     from rpcgen_py import Procedure
     from rpcgen_py.lowlevel import PendingCall
 
@@ -48,14 +48,13 @@ _MIN_LARGE_CALL: Final = 16 << 10
 
 
 class MemberCalls:
-    """Calls from `node_id` to other members. `channel` returns a member's channel for bulk data.
+    """Calls to other members. `channel` returns a member's channel for bulk data.
 
     Each `callback` gets the reply in a later iteration of the event loop, or None if there was
     none. Implements `ChunkPort`.
     """
 
-    def __init__(self, node_id: int, channel: Callable[[int], MemberChannel | None]) -> None:
-        self._node_id = node_id
+    def __init__(self, channel: Callable[[int], MemberChannel | None]) -> None:
         self._channel = channel
         self._max_unsent = Share.CALLS.size(_MAX_UNSENT_BYTES)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -63,19 +62,11 @@ class MemberCalls:
     def send(
         self,
         to: int,
-        chunk: SnapshotChunk,
+        chunk: raft.snapshot_chunk,
         callback: Callable[[raft.snapshot_progress | None], None],
     ) -> None:
         """Send a chunk of a snapshot, after all earlier chunks."""
-        arguments = raft.snapshot_chunk(
-            from_=self._node_id,
-            announced=chunk.announced,
-            snapshot_id=chunk.snapshot_id,
-            offset=chunk.offset,
-            total=chunk.total,
-            data=chunk.data,
-        )
-        self._start_call(to, "RAFT_SNAPSHOT", arguments, _SNAPSHOT_REPLY_TIMEOUT, callback)
+        self._start_call(to, "RAFT_SNAPSHOT", chunk, _SNAPSHOT_REPLY_TIMEOUT, callback)
 
     def check(
         self,

@@ -62,7 +62,7 @@ class Peers:
         self._keepalive = keepalive
         self._addresses = dict(addresses or {})
         self._known_addresses = known_addresses or {}
-        self.calls = MemberCalls(rules.local_info.node, self._bulk_channel)
+        self.calls = MemberCalls(self._bulk_channel)
         self.check = self.calls.check  # a method of `OtherMembers`
         self._info_sync = MemberInfoSync(rules, node)
         self._members: dict[int, MemberLink] = {}

@@ -220,26 +220,13 @@ class PinnedState(Protocol):
         """Release the pin. Safe to call more than once."""
 
 
-class SnapshotChunk(NamedTuple):
-    """A part of a snapshot's content: a `snapshot_chunk` of raft.x without the sender's id.
-
-    `announced` is the MESSAGE_SNAPSHOT to which it belongs.
-    """
-
-    announced: raft.message
-    snapshot_id: int
-    offset: int
-    total: int
-    data: bytes
-
-
 class ChunkPort(Protocol):
     """The connections to other members for snapshots. Raft messages use separate connections."""
 
     def send(
         self,
         to: int,
-        chunk: SnapshotChunk,
+        chunk: raft.snapshot_chunk,
         callback: Callable[[raft.snapshot_progress | None], None],
     ) -> None:
         """Send a chunk after all earlier ones, and call `callback` with the reply.

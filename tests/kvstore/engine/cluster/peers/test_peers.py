@@ -17,7 +17,6 @@ from msgspec import structs
 
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.peers import ConnectionLog
-from kvstore.engine.cluster.replica.interfaces import SnapshotChunk
 from rpcgen_py.lowlevel import TurnScheduler
 from rpcgen_py.runtime.errors import AuthError, NotSentError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.transport.aio import server_stream
@@ -177,8 +176,8 @@ async def test_abandoned_calls_do_not_pile_up(members: MemberPair) -> None:
     forward_and_abandon(b"small")
 
 
-def make_chunk(offset: int, data: bytes, total: int) -> SnapshotChunk:
-    return SnapshotChunk(message(2), snapshot_id=7, offset=offset, total=total, data=data)
+def make_chunk(offset: int, data: bytes, total: int) -> raft.snapshot_chunk:
+    return raft.snapshot_chunk(1, message(2), snapshot_id=7, offset=offset, total=total, data=data)
 
 
 async def test_snapshot_chunks_arrive_in_order(members: MemberPair) -> None:
