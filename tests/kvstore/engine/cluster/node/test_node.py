@@ -32,7 +32,7 @@ async def test_node_waits_for_old_cache_lease(
     memory_id = 1
     waits: list[float] = []
     monkeypatch.setattr(node_segment, "shared_memory_id", lambda: memory_id)
-    monkeypatch.setattr("kvstore.engine.cluster.node.storage.sleep", waits.append)
+    monkeypatch.setattr("kvstore.engine.cluster.node.shared_memory.sleep", waits.append)
     # If the id has changed, the node waits for an election timeout of 1 s.
     for memory_id, expected in ((1, []), (1, []), (2, [1.0]), (2, [1.0])):  # noqa: B007 (read above)
         async with serving(tmp_path, cache_size=1 << 20):
@@ -43,7 +43,7 @@ async def test_node_waits_for_old_cache_lease(
 
     memory_id = 3
     with monkeypatch.context() as patched:
-        patched.setattr("kvstore.engine.cluster.node.storage.sleep", die)
+        patched.setattr("kvstore.engine.cluster.node.shared_memory.sleep", die)
         with pytest.raises(KeyboardInterrupt):
             async with serving(tmp_path, cache_size=1 << 20):
                 pass
@@ -82,7 +82,7 @@ async def test_full_disk_rejects_changes(tmp_path: Path) -> None:
         vfs.write_error = errno.ENOSPC
         # Other nodes may already have this entry, so the node keeps trying to write it.
         pending_change = change(node, b"caught")
-        writer = node.storage.writer  # the alarm comes much later
+        writer = node.log_writer  # the alarm comes much later
         await wait_until(lambda: writer.disk_full_reason)
         assert not pending_change.done()
         assert await error_codes(change(node, b"refused")) == (kv.KV_NO_SPACE, kv.KV_EXECUTED_NO)

@@ -1,52 +1,18 @@
-"""The disk and the shared memory of a node."""
+"""The shared memory of a node, and its stand-in if there is none."""
 
 from __future__ import annotations
 
-import asyncio
 from time import sleep
 from typing import TYPE_CHECKING
 
-from kvstore.engine.cluster.node.disk_manager import DiskManager, DiskWorker
-from kvstore.engine.cluster.node.log_writer import LogWriter
 from kvstore.hotcache.segment_lifecycle import make_segment
 from kvstore.raft.election import ELECTION_TICKS
 from kvstore.storage.directory import read_shared_memory_id, write_shared_memory_id
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from kvstore.config import NodeConfig
-    from kvstore.engine.cluster.node.recovery import Recovered
-    from kvstore.engine.cluster.replica.interfaces import ChunkPort
-    from kvstore.engine.cluster.replica.replica import Replica
     from kvstore.hotcache.segment_lifecycle import SegmentKeeper
     from kvstore.storage.vfs import Vfs
-
-
-class NodeStorage:
-    """The log and the snapshots, with their threads."""
-
-    def __init__(
-        self,
-        config: NodeConfig,
-        vfs: Vfs,
-        recovered: Recovered,
-        chunks: ChunkPort,
-        replica: Callable[[], Replica],
-    ) -> None:
-        """`replica` returns the replica, which is created after this object."""
-        loop = asyncio.get_running_loop()
-        self.wal = recovered.wal
-        self.worker = DiskWorker(loop)
-        self.writer = LogWriter(recovered.wal, loop, config.quick_sync)
-        self.disk_manager = DiskManager(
-            config, vfs, recovered, self.worker, self.writer, chunks, replica
-        )
-
-    async def stop_threads(self) -> None:
-        """Finish the pending writes."""
-        await asyncio.to_thread(self.disk_manager.stop)
-        await asyncio.to_thread(self.writer.stop)
 
 
 def open_segment(config: NodeConfig, vfs: Vfs, cluster_id: int) -> SegmentKeeper | None:
