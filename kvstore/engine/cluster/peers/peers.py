@@ -11,6 +11,7 @@ from kvstore.engine.cluster.peers.calls import MemberCalls
 from kvstore.engine.cluster.peers.discovery import SeedSearch
 from kvstore.engine.cluster.peers.gossip import MemberGossip
 from kvstore.engine.cluster.peers.link import ChannelContext, MemberLink
+from kvstore.engine.cluster.replica.membership import single_change
 from kvstore.mvcc.command_results import RequestError
 from kvstore.storage.directory import NO_DIRECTORY_ID
 
@@ -404,8 +405,4 @@ class MemberInfoSync:
 
 def member_update_change(info: raft.member_info) -> raft.conf_change_v2:
     """Return the change that writes a member's address and directory id into the log."""
-    return raft.conf_change_v2(
-        transition=raft.TRANSITION_AUTO,
-        changes=(raft.conf_change_single(raft.CONF_CHANGE_UPDATE_NODE, info.node),),
-        context=info.to_xdr(),
-    )
+    return single_change(raft.CONF_CHANGE_UPDATE_NODE, info.node, info.to_xdr())

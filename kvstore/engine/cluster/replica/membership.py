@@ -88,7 +88,7 @@ class Membership:
         info = raft.member_info(
             node=new_node, address=address, directory_id=bytes(raft.DIRECTORY_ID_SIZE)
         )
-        return _change(raft.CONF_CHANGE_ADD_LEARNER_NODE, new_node, info.to_xdr())
+        return single_change(raft.CONF_CHANGE_ADD_LEARNER_NODE, new_node, info.to_xdr())
 
     def promote(self, node_id: int) -> raft.conf_change_v2:
         """Return the change that promotes a learner to a voter.
@@ -103,7 +103,7 @@ class Membership:
         info = self._require_caught_up(member)
         self._require_quorum(self._voters())
         self._require_quorum([*self._voters(), member])
-        return _change(raft.CONF_CHANGE_ADD_NODE, node_id, info.to_xdr())
+        return single_change(raft.CONF_CHANGE_ADD_NODE, node_id, info.to_xdr())
 
     def remove(self, node_id: int) -> raft.conf_change_v2:
         """Return the change that removes a member.
@@ -120,7 +120,7 @@ class Membership:
             )
         self._require_quorum(voters)
         self._require_quorum(remaining_voters)
-        return _change(raft.CONF_CHANGE_REMOVE_NODE, node_id, context=b"")
+        return single_change(raft.CONF_CHANGE_REMOVE_NODE, node_id, context=b"")
 
     def successor(self, node_id: int) -> int:
         """Return the next leader: `node_id`, or the best of the other voters if `node_id` is 0.
@@ -143,11 +143,7 @@ class Membership:
 
     def _reject_second_change(self) -> None:
         if self._pending:
-            raise NodeError(
-                kv.KV_BUSY,
-                "another membership change is in progress; try again",
-                retry_after_ms=_RETRY_AFTER_MS,
-            )
+            raise _busy("another membership change is in progress; try again")
 
     def _require_caught_up(self, member: MemberView, hint: str = "") -> raft.member_info:
         """Return a learner's address and directory id.
@@ -158,27 +154,21 @@ class Membership:
         # The directory id is all zeros until the node has connected for the first time.
         if not member.reachable or info is None or not any(info.directory_id):
             reason = f" (the leader cannot reach it: {member.problem})" if member.problem else ""
-            raise NodeError(
-                kv.KV_BUSY,
+            raise _busy(
                 f"node {member.id} at {member.address} has not connected yet: start it "
-                f"first{reason}{hint}",
-                retry_after_ms=_RETRY_AFTER_MS,
+                f"first{reason}{hint}"
             )
         if member.problem:
-            raise NodeError(
-                kv.KV_BUSY,
+            raise _busy(
                 f"the leader cannot reach node {member.id} at {member.address}: "
-                f"{member.problem}{hint}",
-                retry_after_ms=_RETRY_AFTER_MS,
+                f"{member.problem}{hint}"
             )
         missing_entries = self._commit_index - member.match_index
         # 1000 entries may be most of a short log, so the learner also needs 90 % of all entries.
         if missing_entries > min(MAX_MISSING_ENTRIES, self._commit_index // 10):
-            raise NodeError(
-                kv.KV_BUSY,
+            raise _busy(
                 f"node {member.id} has not caught up: it lacks {missing_entries} of "
-                f"{self._commit_index} entries; try again{hint}",
-                retry_after_ms=_RETRY_AFTER_MS,
+                f"{self._commit_index} entries; try again{hint}"
             )
         return info
 
@@ -224,9 +214,14 @@ def transfer_candidates(members: Iterable[MemberView], leader: int) -> list[Memb
     )
 
 
-def _change(kind: int, node_id: int, context: bytes) -> raft.conf_change_v2:
+def single_change(kind: int, node_id: int, context: bytes) -> raft.conf_change_v2:
+    """Return a membership change that affects one node."""
     single = raft.conf_change_single(type=kind, node=node_id)
     return raft.conf_change_v2(transition=raft.TRANSITION_AUTO, changes=(single,), context=context)
+
+
+def _busy(message: str) -> NodeError:
+    return NodeError(kv.KV_BUSY, message, retry_after_ms=_RETRY_AFTER_MS)
 
 
 def _invalid(message: str) -> NodeError:
