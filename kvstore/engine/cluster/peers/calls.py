@@ -12,16 +12,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PROCEDURES
+from kvstore.engine.interface import cancel_tasks
 from kvstore.memory import Share
 from rpcgen_py.errors import NotSentError, RpcError, XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kvstore.engine.cluster.peers.connection import PeerConnection
     from kvstore.engine.cluster.peers.link import MemberChannel
     from kvstore.engine.cluster.replica.interfaces import HashedRange
-    from rpcgen_py import Procedure
     from rpcgen_py.lowlevel import PendingCall
 
 log = logging.getLogger(__name__)
@@ -139,9 +138,7 @@ class MemberCalls:
 
     async def stop(self) -> None:
         """Cancel all pending calls, except forwarded ones. Their callbacks are not called."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_tasks(*self._tasks)
 
     def _start_call(
         self, to: int, name: str, arguments: object, seconds: float, callback: Callable[[Any], None]
@@ -150,27 +147,18 @@ class MemberCalls:
         if channel is None or (connection := channel.connection) is None:
             loop.call_soon(callback, None)
             return
-        task = loop.create_task(
-            self._call(connection, PROCEDURES[name], to, arguments, seconds, callback)
-        )
+
+        async def call() -> None:
+            reply = None
+            try:
+                reply = await connection.call(PROCEDURES[name], arguments, seconds)
+            except (RpcError, XdrError) as error:
+                log.info("%s at node %d: %s", name, to, error)
+            callback(reply)
+
+        task = loop.create_task(call())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-
-    async def _call(
-        self,
-        connection: PeerConnection,
-        procedure: Procedure[..., Any],
-        to: int,
-        arguments: object,
-        seconds: float,
-        callback: Callable[[Any], None],
-    ) -> None:
-        reply = None
-        try:
-            reply = await connection.call(procedure, arguments, seconds)
-        except (RpcError, XdrError) as error:
-            log.info("%s at node %d: %s", procedure.name, to, error)
-        callback(reply)
 
 
 def _forwarded_call(

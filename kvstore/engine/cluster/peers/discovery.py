@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import STEP_TIMEOUT, PeerConnection
 from kvstore.engine.cluster.peers.handshake import ClusterKeyMismatchError, HandshakeError
-from kvstore.engine.interface import start_background_task
+from kvstore.engine.interface import cancel_tasks, start_background_task
 from rpcgen_py import parse_address
 from rpcgen_py.errors import RpcError, XdrError
 
@@ -47,8 +47,6 @@ async def discover_cluster(
     credentials: PeerCredentials,
     peers: dict[str, int],
     report: Callable[[str], None],
-    *,
-    retry_interval: float = _RETRY_INTERVAL,
 ) -> FormCluster | JoinCluster:
     """Send hellos to all peers until this node can form or join a cluster.
 
@@ -56,7 +54,7 @@ async def discover_cluster(
     nodes' hellos. `report` gets a line whenever the reason for waiting has changed. Raises
     `StartupError`.
     """
-    discovery = _Discovery(rules, credentials, peers, report, retry_interval)
+    discovery = _Discovery(rules, credentials, peers, report)
     try:
         return await discovery.decided
     finally:
@@ -72,7 +70,6 @@ class _Discovery:
         credentials: PeerCredentials,
         peers: dict[str, int],
         report: Callable[[str], None],
-        retry_interval: float,
     ) -> None:
         self.decided: asyncio.Future[FormCluster | JoinCluster] = (
             asyncio.get_running_loop().create_future()
@@ -80,25 +77,20 @@ class _Discovery:
         self._rules = rules
         self._credentials = credentials
         self._report = report
-        self._retry_interval = retry_interval
         self._reported_reasons: tuple[str, ...] = ()
         self._statuses: dict[str, PeerStatus] = {}
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks: dict[str, asyncio.Task[None]] = {}  # by address
         self._configured_peers = peers
-        self._queried_addresses: set[str] = set()
         for address, node_id in peers.items():
             self._statuses[address] = PeerStatus(node_id=node_id)
             self._start_query(address, node_id)
         self._update_decision()
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_tasks(*self._tasks.values())
 
     def _start_query(self, address: str, node_id: int) -> None:
-        self._queried_addresses.add(address)
-        self._tasks.append(start_background_task(self._query_repeatedly(address, node_id)))
+        self._tasks[address] = start_background_task(self._query_repeatedly(address, node_id))
 
     async def _query_repeatedly(self, address: str, node_id: int) -> None:
         while True:
@@ -110,7 +102,7 @@ class _Discovery:
                     problem = f"cannot be trusted: {problem}"
                 # The earlier reply may be outdated.
                 self._update_status(address, PeerStatus(problem=problem, node_id=node_id))
-            await asyncio.sleep(self._retry_interval)
+            await asyncio.sleep(_RETRY_INTERVAL)
 
     async def _query_once(self, address: str, node_id: int) -> None:
         connection = await PeerConnection.open(
@@ -123,7 +115,7 @@ class _Discovery:
                 self._check_alias(address, node_id, reply.hello)
                 peer_reply = PeerReply(reply.code, reply.message, reply.hello)
                 self._update_status(address, PeerStatus(peer_reply, problem="", node_id=node_id))
-                await asyncio.sleep(self._retry_interval)
+                await asyncio.sleep(_RETRY_INTERVAL)
         finally:
             await connection.close()
 
@@ -151,7 +143,7 @@ class _Discovery:
     def _query_members(self, addresses: Iterable[str]) -> None:
         """Send hellos to the members of an existing cluster, whose leader can admit this node."""
         for address in addresses:
-            if address and address not in self._queried_addresses:
+            if address and address not in self._tasks:
                 self._start_query(address, node_id=0)
 
     def _update_decision(self) -> None:
@@ -387,9 +379,7 @@ class SeedSearch:
 
     async def stop(self) -> None:
         """Stop the search."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_tasks(*self._tasks)
 
     async def _search(self, address: str) -> None:
         """Look for a member at the address while none is connected there.

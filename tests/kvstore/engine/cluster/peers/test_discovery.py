@@ -48,7 +48,6 @@ class NewNode(PeerNode):
                 PeerCredentials(self.key),
                 addresses,
                 self.messages.append,
-                retry_interval=0.01,
             )
         )
 
