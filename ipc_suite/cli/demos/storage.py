@@ -47,18 +47,22 @@ _TURN_SECONDS: Final = 0.1
 """Settings for `lock-test`: number of processes, turns per process, and seconds per turn."""
 
 
+def _add_actions(
+    parser: OneLineErrorParser, actions: dict[str, tuple[str, str]]
+) -> dict[str, OneLineErrorParser]:
+    """Add a subcommand for each action, and return their parsers by name."""
+    parser.examples = tuple(f"{parser.prog} {example}" for _, example in actions.values())
+    subparsers = parser.add_subparsers(metavar="ACTION", dest="action", required=True)
+    for name, (summary, example) in actions.items():
+        action = subparsers.add_parser(name, help=summary, description=summary.capitalize() + ".")
+        action.examples = (f"{parser.prog} {example}",)
+    return subparsers.choices
+
+
 def configure_records(parser: OneLineErrorParser) -> None:
     """Add the subcommands and their arguments."""
     parser.description = "Store small records in a file that many processes can write at once."
-    parser.examples = tuple(
-        f"ipc_suite records {example}" for _, example in RECORD_ACTIONS.values()
-    )
-    subparsers = parser.add_subparsers(metavar="ACTION", dest="action", required=True)
-    for name, (summary, example) in RECORD_ACTIONS.items():
-        subparser = subparsers.add_parser(
-            name, help=summary, description=summary.capitalize() + "."
-        )
-        subparser.examples = (f"ipc_suite records {example}",)
+    for name, subparser in _add_actions(parser, RECORD_ACTIONS).items():
         add_option(
             subparser, "--file=FILE", "the record file; `set` creates it", Path, _default_file()
         )
@@ -142,15 +146,7 @@ def configure_mmapdb(parser: OneLineErrorParser) -> None:
     parser.description = (
         "Store data in a memory-mapped file that many processes can read and write at once."
     )
-    parser.examples = tuple(
-        f"ipc_suite mmapdb {example}" for _, example in DATABASE_ACTIONS.values()
-    )
-    subparsers = parser.add_subparsers(metavar="ACTION", dest="action", required=True)
-    for name, (summary, example) in DATABASE_ACTIONS.items():
-        subparser = subparsers.add_parser(
-            name, help=summary, description=summary.capitalize() + "."
-        )
-        subparser.examples = (f"ipc_suite mmapdb {example}",)
+    for name, subparser in _add_actions(parser, DATABASE_ACTIONS).items():
         subparser.add_argument("file", metavar="FILE", type=Path, help="file of the database")
         if name == "create":
             add_option(
