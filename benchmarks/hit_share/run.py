@@ -80,8 +80,8 @@ def _run_nodes(directory: Path) -> Generator[tuple[str, str], None, None]:
             yield f"follower {number}", follower.address
     with (
         Etcd(directory / "etcd") as etcd,
-        running_kvd(etcd.port) as writer_port,
-        running_kvd(etcd.port) as reader_port,
+        running_kvd(etcd.port) as (writer_port, _),
+        running_kvd(etcd.port) as (reader_port, _),
         writing(f"localhost:{writer_port}"),
     ):
         yield "etcd", f"localhost:{reader_port}"

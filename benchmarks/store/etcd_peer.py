@@ -32,6 +32,7 @@ class Etcd:
         self._wrapper = [*(["taskset", "-c", pin] if pin else []), *wrapper]
         self._stack = ExitStack()
         self.port = 0
+        self.pids: dict[str, int] = {}
         self._join_count = 0
         self._new_member = ""
 
@@ -72,6 +73,7 @@ class Etcd:
             stderr=subprocess.DEVNULL,
         )
         self._stack.callback(_stop, node)
+        self.pids[name] = node.pid
 
     def restart(self) -> None:
         """Stop all nodes, start them again, and wait for a leader."""
@@ -104,7 +106,7 @@ class Etcd:
         name = f"new{self._join_count}"
         self._etcdctl("member", "remove", self._new_member)
         _stop(self._newest_process)
-        del self._client_ports[name], self._peer_urls[name]
+        del self._client_ports[name], self._peer_urls[name], self.pids[name]
         shutil.rmtree(self._directory / name)
 
     def _etcdctl(self, *words: str) -> str:
