@@ -132,6 +132,8 @@ def start(
             report(f"moved the cluster to port {options.port}")
         nodes = _current_members(nodes, report)
         stopped = [node for node in nodes if node.pid() is None]
+        if options.kvd and stopped != nodes:
+            report(f"{' '.join(options.kvd)} does not affect running nodes; stop the cluster first")
         sockets = sockets or stack.enter_context(listen(node.port for node in stopped))
         with ExitStack() as on_failure:
             on_failure.callback(clean_up_after, stopped)
