@@ -36,6 +36,7 @@ static const char NOT_HERE[] = "its segment is not in this /dev/shm; list this h
 typedef uint64_t word;
 
 struct segment {
+    char path[TEXT_BYTES];     /* of STATS; empty once we have seen that it was removed */
     word header[HEADER_WORDS]; /* a verified copy, so that damage cannot change any bounds */
     const word *data;
     word *stats, *lane;
@@ -237,12 +238,12 @@ static const char *open_segment(kv_cache *cache, const kv_status_reply *reply)
     if (strncmp(name, "/sunrpc-kv-", 11) != 0 || strchr(name + 1, '/') != NULL)
         return "it shares no hot keys; check kvd --cache-size";
 
-    char path[TEXT_BYTES];
+    struct segment segment = {0};
+    char *path = segment.path;
     int flags = O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK; /* a FIFO of this name must not block us */
-    snprintf(path, sizeof path, "/dev/shm%s", name);
+    snprintf(path, sizeof segment.path, "/dev/shm%s", name);
     int data_fd = open(path, O_RDONLY | flags);
     int stats_fd = data_fd < 0 ? -1 : open(strcat(path, "-side"), O_RDWR | flags);
-    struct segment segment = {0};
     if (stats_fd >= 0) {
         problem = map_segment(&segment, data_fd, stats_fd, reply);
         close(stats_fd);
@@ -546,11 +547,19 @@ static kv_request_header request_header(kv_cache *cache, int64_t timeout)
                                 .name_space = {cache->name[0], (char *) cache->name + 1}};
 }
 
-/* Return whether a reply is from our cluster. The first reply decides which one that is. */
-static bool accept_cluster(kv_cache *cache, const kv_reply_header *header)
+/*
+ * Return whether a reply is from our cluster. The first reply decides which one that is. A node of
+ * another cluster serves a get that names ours only if its cluster was restored from our backup.
+ */
+static bool accept_cluster(kv_cache *cache, const kv_reply_header *header, bool has_served_get)
 {
     if (cache->cluster_id == 0)
         cache->cluster_id = header->cluster_id;
+    if (cache->cluster_id != header->cluster_id && has_served_get) {
+        cache->cluster_id = header->cluster_id;
+        close_segment(&cache->segment);
+        cache->segment = (struct segment) {0};
+    }
     return cache->cluster_id == header->cluster_id;
 }
 
@@ -562,7 +571,7 @@ static bool ask_for_segment(kv_cache *cache, struct server *server, int64_t time
     struct call call = {KV_STATUS, (xdrproc_t) xdr_kv_status_args, (xdrproc_t) xdr_kv_status_reply,
                         &arguments, &reply, sizeof reply, now() + timeout};
     const char *problem = call_server(server, &call);
-    if (problem == NULL && !accept_cluster(cache, &reply.header))
+    if (problem == NULL && !accept_cluster(cache, &reply.header, false))
         problem = OTHER_CLUSTER;
     if (problem == NULL && reply.result.code != KV_OK)
         problem = reply.result.kv_status_result_u.error.message;
@@ -578,6 +587,11 @@ static bool ask_for_segment(kv_cache *cache, struct server *server, int64_t time
 static void find_segment(kv_cache *cache)
 {
     int64_t deadline = now() + cache->timeout / 4;
+    char *path = cache->segment.path;
+    if (path[0] != '\0' && access(path, F_OK) != 0) { /* its node has stopped or restarted */
+        path[0] = '\0';
+        cache->servers[cache->local].next_lookup = 0;
+    }
     for (size_t i = 0; i < cache->server_count && now() < deadline; i++) {
         size_t index = (cache->local + i) % cache->server_count;
         struct server *server = &cache->servers[index];
@@ -590,8 +604,8 @@ static void find_segment(kv_cache *cache)
             server->next_lookup = now() + SECOND / 2;
             return;
         }
-        /* A silent server delays a get, so ask it rarely, unless it had the last segment. */
-        bool was_local = i == 0 && cache->segment.data != NULL;
+        /* A silent server delays a get, so ask it rarely, unless it is replacing our segment. */
+        bool was_local = i == 0 && cache->segment.data != NULL && path[0] == '\0';
         int64_t pause = server->is_remote && !was_local ? 10 * SECOND : SECOND;
         server->next_lookup = now() + pause + (now() - start) * (was_local ? 2 : 20);
     }
@@ -625,9 +639,12 @@ static int ask_for_key(kv_cache *cache, struct server *server, unsigned max_age_
     struct call call = {KV_GET, (xdrproc_t) xdr_kv_get_args, (xdrproc_t) xdr_kv_get_reply,
                         &arguments, reply, sizeof *reply, now() + timeout};
     const char *problem = call_server(server, &call);
-    if (problem == NULL && !accept_cluster(cache, &reply->header))
+    int code = reply->result.code;
+    bool has_served = code == KV_OK || code == KV_NOT_FOUND || code == KV_FUTURE_REVISION;
+    if (problem == NULL && !accept_cluster(cache, &reply->header, has_served))
         problem = OTHER_CLUSTER;
-    int code = problem ? KV_UNAVAILABLE : reply->result.code;
+    if (problem != NULL)
+        code = KV_UNAVAILABLE;
     if (code != KV_OK && code != KV_NOT_FOUND)
         describe(cache->error, server, problem ? problem : reply->result.kv_get_result_u.error.message);
     return code;

@@ -11,8 +11,9 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
+from kvstore.local_cluster.cluster import free_ports
 from tests.interop.c_reader import c_reader
-from tests.kvstore.cluster import Cluster, Kvd
+from tests.kvstore.cluster import Cluster, Kvd, kvctl
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdNodes
 from tests.machine import NOBODY
 
@@ -117,6 +118,22 @@ def test_threads_and_forked_child_get_their_own_replies(driver: Path, node: Kvd)
             store.put(key, key)
         reader.wait_for_hit(b"a")
         reader.run("concurrent")
+
+
+def test_reader_follows_a_restore_but_no_other_cluster(driver: Path, tmp_path: Path) -> None:
+    snapshot, (port,) = tmp_path / "snapshot", free_ports(1)
+    server = f"localhost:{port}"
+    with c_reader(driver, server, timeout_ms=2000) as reader:
+        with Kvd(tmp_path / "old", f"--port={port}") as old:
+            old.ctl("put", "k", "saved")
+            old.ctl("snapshot", "save", str(snapshot))
+            old.ctl("put", "k", "lost")
+            reader.run("require", reader.wait_for_hit(b"k").mod_revision)
+        with Kvd(tmp_path / "other", f"--port={port}"):
+            assert reader.get(b"k").code == kv.KV_UNAVAILABLE
+        kvctl("snapshot", "restore", str(snapshot), f"--dir={tmp_path}/new", f"--members={server}")
+        with Kvd(tmp_path / "new", f"--data-dir={tmp_path}/new/node-2", "--id=2", f"--port={port}"):
+            assert reader.wait_for_hit(b"k").value == b"saved"
 
 
 @pytest.mark.needs("other users")

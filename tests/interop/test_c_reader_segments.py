@@ -246,7 +246,7 @@ def test_wrong_file_is_not_used(node: FakeNode, reader: CReader, forgery: str, r
 
 def test_other_cluster_is_ignored(driver: Path, node: FakeNode) -> None:
     with fake_node() as other:
-        other.server.script["GET"] = item(b"k", b"wrong")
+        other.server.script["GET"] = error(kv.KV_WRONG_CLUSTER, "not ours")
         node.announce(cache_segment="")
         for servers, cluster in (
             (f"{node.address},{other.address}", 0),
@@ -254,6 +254,7 @@ def test_other_cluster_is_ignored(driver: Path, node: FakeNode) -> None:
         ):
             with c_reader(driver, servers, cluster=cluster) as reader:
                 assert reader.get(b"k").value == FROM_NODE
+        assert other.server.calls["GET"][0].header.cluster_id == node.server.header.cluster_id
 
 
 def test_local_node_is_preferred_unless_cut_off(driver: Path, node: FakeNode) -> None:
