@@ -13,7 +13,7 @@ import kvstore
 from kvstore._generated import kv
 from kvstore.local_cluster.cluster import free_ports
 from tests.interop.c_reader import c_reader
-from tests.kvstore.cluster import Cluster, Kvd, kvctl
+from tests.kvstore.cluster import Cluster, Kvd
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdNodes
 from tests.machine import NOBODY
 
@@ -131,8 +131,9 @@ def test_reader_follows_a_restore_but_no_other_cluster(driver: Path, tmp_path: P
             reader.run("require", reader.wait_for_hit(b"k").mod_revision)
         with Kvd(tmp_path / "other", f"--port={port}"):
             assert reader.get(b"k").code == kv.KV_UNAVAILABLE
-        kvctl("snapshot", "restore", str(snapshot), f"--dir={tmp_path}/new", f"--members={server}")
-        with Kvd(tmp_path / "new", f"--data-dir={tmp_path}/new/node-2", "--id=2", f"--port={port}"):
+        old.ctl("snapshot", "restore", str(snapshot), f"--dir={tmp_path}/n", f"--members={server}")
+        (directory,) = tmp_path.glob("n/node-*")
+        with Kvd(directory, f"--id={directory.name.removeprefix('node-')}", f"--port={port}"):
             assert reader.wait_for_hit(b"k").value == b"saved"
 
 
