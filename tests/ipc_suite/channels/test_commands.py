@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import signal
 import subprocess
+import termios
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,6 +23,7 @@ from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 from tests.ipc_suite.channels.clients import read_line
 from tests.ipc_suite.conftest import run
 from tests.network_namespaces import command
+from tests.rpcgen_py.runtime.transport.harness import wait_until
 
 
 @contextmanager
@@ -117,6 +120,14 @@ def test_chat_reports_unreadable_input(name: str) -> None:
     assert result.returncode == 2
 
 
+def wait_until_reading(process: subprocess.Popen[str]) -> None:
+    """Send an empty line to a process, and wait until it has read it."""
+    stdin = process.stdin
+    assert stdin is not None
+    print(file=stdin, flush=True)
+    wait_until(lambda: not any(fcntl.ioctl(stdin, termios.FIONREAD, bytes(4))))
+
+
 def test_chat_users_see_each_other(name: str) -> None:
     room = f"--room={name}"
     with running("chat", "ann", room) as ann, running("chat", "ann", room) as second:
@@ -127,8 +138,10 @@ def test_chat_users_see_each_other(name: str) -> None:
         assert read_line(ann) == "ann-2: hello"
         second.send_signal(signal.SIGKILL)
         second.wait()
-        with running("chat", "bob", room):
+        with running("chat", "bob", room) as bob:
             assert read_line(ann) == "bob has joined"
+            # Python drops a Ctrl-C that arrives in a finalizer, and some run after each message.
+            wait_until_reading(bob)
         assert read_line(ann) == "bob has left"
 
 
