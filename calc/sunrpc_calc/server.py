@@ -212,7 +212,7 @@ def access_policy(options: argparse.Namespace) -> Policy | None:
         return None
     allowed = options.allow_uid or options.allow_principal
 
-    def authorize(caller: Identity, _procedure: Procedure[..., Any]) -> int | None:
+    def authorize(caller: Identity, _procedure: Procedure[..., Any]) -> bool | AuthStat:
         user = caller.uid if options.auth == "sys" else caller.principal or None
         # On a Unix socket, the kernel reports the client's credentials, so the uid can be verified.
         # Root may call as any user.
@@ -223,7 +223,7 @@ def access_policy(options: argparse.Namespace) -> Policy | None:
             return AuthStat.AUTH_REJECTEDCRED
         if options.auth == "sys" and process and process.uid not in {0, user}:
             return AuthStat.AUTH_REJECTEDCRED
-        return None
+        return True
 
     return authorize
 

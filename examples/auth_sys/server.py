@@ -12,12 +12,12 @@ from rpcgen_py.errors import AuthStat
 def admit_only(users: set[int], groups: set[int]) -> Policy:
     """Return a policy that admits these users, and the members of these groups."""
 
-    def policy(caller: Identity, _procedure: Procedure[..., Any]) -> AuthStat | None:
+    def policy(caller: Identity, _procedure: Procedure[..., Any]) -> bool | AuthStat:
         if caller.flavor != AUTH_SYS:
             return AuthStat.AUTH_TOOWEAK
         # `gid` is the caller's first group, and `gids` are its other groups.
         if caller.uid in users or not groups.isdisjoint([caller.gid, *caller.gids]):
-            return None
+            return True
         return AuthStat.AUTH_REJECTEDCRED
 
     return policy

@@ -148,6 +148,7 @@ PUBLIC_NAMES = {
         "nodes": "rpcgen_py.runtime.xdr",
         "parse_address": "rpcgen_py.runtime.address",
         "rate_limited_logger": "rpcgen_py.runtime.rate_limited_log",
+        "require_auth_sys": "rpcgen_py.runtime.auth.flavor",
         "services_of": "rpcgen_py.runtime.rpcbind.registration",
         "text_of": "rpcgen_py.runtime.conversion",
         "to_dict": "rpcgen_py.dynamic.dicts",

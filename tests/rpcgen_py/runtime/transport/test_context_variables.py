@@ -32,8 +32,9 @@ def mark(step: bytes) -> bytes:
     return TRAIL.get()
 
 
-def policy(*_: object) -> None:
+def policy(*_: object) -> bool:
     mark(b"policy ")
+    return True
 
 
 class MarkingHook(Hook):

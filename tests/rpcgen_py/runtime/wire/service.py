@@ -12,7 +12,6 @@ from __future__ import annotations
 from typing import Any
 
 from rpcgen_py.runtime.context import Context, Identity
-from rpcgen_py.runtime.errors import AuthStat
 from rpcgen_py.runtime.generated import NO_REPLY
 from rpcgen_py.runtime.program import Procedure
 from sunrpc_calc._generated.calc import (
@@ -30,10 +29,10 @@ UNWANTED = 9999
 """The uid that `policy` rejects."""
 
 
-def policy(identity: Identity, procedure: Procedure[..., object]) -> int | None:
+def policy(identity: Identity, procedure: Procedure[..., object]) -> bool:
     """Reject a single user."""
     assert procedure.number != 0, "procedure 0 is exempt from policy"
-    return AuthStat.AUTH_TOOWEAK if identity.uid == UNWANTED else None
+    return identity.uid != UNWANTED
 
 
 def _add(arg: operands) -> int:

@@ -1,0 +1,82 @@
+"""Policies fail closed: only True allows a call, on every kind of server."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+
+from rpcgen_py import AsyncServer, AuthSys, Hook, Server, connect, require_auth_sys
+from rpcgen_py.errors import AuthError, AuthStat
+from rpcgen_py.runtime._generated.rpc_msg import auth_stat
+from rpcgen_py.testing import connect_to
+from sunrpc_calc._generated.calc import CALC_V1Client, CALC_V1Server, operands
+from tests.rpcgen_py.runtime.transport.harness import hosting
+
+MISTAKES = [1, 0, 1.0, 5, 1 << 40, auth_stat.AUTH_OK, "yes", "", [True], AuthError(1), object()]
+DENIALS = [
+    *((verdict, AuthStat.AUTH_TOOWEAK) for verdict in (None, False)),
+    *((verdict, verdict) for verdict in AuthStat),  # AUTH_BADCRED equals True
+    *((verdict, AuthStat.AUTH_FAILED) for verdict in MISTAKES),
+]
+
+
+class Adder(CALC_V1Server):
+    calls = 0
+
+    def ADD(self, arg: operands, context: object) -> int:
+        self.calls += 1
+        return arg.a + arg.b
+
+
+@pytest.mark.logs_traceback("TypeError: the policy returned")
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"at": "udp://127.0.0.1:0"}, {"hooks": [Hook()]}, {"replay_across_connections": True}],
+)
+def test_only_true_allows(kind: str, options: dict[str, Any]) -> None:
+    adder, verdicts = Adder(), []
+    with (
+        hosting(adder, kind=kind, policy=lambda *_: verdicts.pop(), **options) as address,
+        CALC_V1Client(connect(address)) as client,
+    ):
+        for verdict, stat in DENIALS:
+            verdicts += [verdict, True]
+            assert client.ADD(operands(5, 3)) == 8
+            with pytest.raises(AuthError) as raised:
+                client.ADD(operands(5, 3))
+            assert raised.value.stat == stat, verdict
+    assert adder.calls == len(DENIALS)
+
+
+@pytest.mark.logs_traceback("TypeError: the policy returned")
+def test_wrong_result_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    with (
+        CALC_V1Client(connect_to(Adder(), policy=lambda *_: 1)) as client,
+        pytest.raises(AuthError),
+    ):
+        client.ADD(operands(5, 3))
+    assert "the policy returned 1; return True, False or an AuthStat" in caplog.text
+
+
+class AsyncPolicy:
+    async def __call__(self, *_: object) -> bool:
+        return True
+
+
+@pytest.mark.parametrize("create", [Server, AsyncServer, partial(connect_to, Adder())])
+def test_async_or_uncallable_policy_is_rejected(create: Any) -> None:
+    function = AsyncPolicy.__call__
+    for policy in (function, partial(function, 0), AsyncPolicy(), "sys", True, False, [print]):
+        with pytest.raises(TypeError, match=r"policy=.*: pass a function"):
+            create(policy=policy)
+
+
+def test_require_auth_sys() -> None:
+    connect_as = partial(connect_to, Adder(), policy=require_auth_sys)
+    with CALC_V1Client(connect_as(auth=AuthSys(0, 0))) as client:
+        assert client.ADD(operands(5, 3)) == 8
+    with CALC_V1Client(connect_as()) as client, pytest.raises(AuthError, match="AUTH_TOOWEAK"):
+        client.ADD(operands(5, 3))
