@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 import ipc_suite
-from rpcgen_py import Address, AuthNone, AuthSys, ChannelConnection, connect, find, parse_address
+from rpcgen_py import AuthNone, AuthSys, ChannelConnection, parse_address
 from rpcgen_py.cmdline import (
     OneLineErrorParser,
     add_client_tls,
@@ -26,8 +26,6 @@ from rpcgen_py.errors import (
 )
 
 from ._generated.calc import (
-    CALC_V1,
-    CALC_V2,
     CALC_V1Client,
     CALC_V2Client,
     answer_CALC_DIVISION_BY_ZERO,
@@ -41,7 +39,7 @@ from .channels import CHANNELS
 if TYPE_CHECKING:
     import argparse
 
-    from rpcgen_py import ClientAuth, Connection, ProtectingAuth, Version
+    from rpcgen_py import ClientAuth, GeneratedClient, ProtectingAuth
 
     from ._generated.calc import answer
 
@@ -185,14 +183,14 @@ def calculate(options: argparse.Namespace, auth: ClientAuth | ProtectingAuth) ->
     procedure = options.operation.upper()
     arguments = operands(options.a, options.b)
     try:
-        with connect_to(CALC_V2, options, auth) as connection:
-            reply: answer = getattr(CALC_V2Client(connection), procedure)(arguments)
+        with open_client(CALC_V2Client, options, auth) as client:
+            reply: answer = getattr(client, procedure)(arguments)
     except (NotSentError, ProgramMismatchError):
         # Version 2 is not registered or not supported. The call was not executed, so try version 1.
         if options.operation == "divide":  # version 1 has no DIVIDE
             raise
-        with connect_to(CALC_V1, options, auth) as connection:
-            return int(getattr(CALC_V1Client(connection), procedure)(arguments))
+        with open_client(CALC_V1Client, options, auth) as client:
+            return int(getattr(client, procedure)(arguments))
     match reply:
         case answer_CALC_OK(value=value):
             return value
@@ -204,21 +202,25 @@ def calculate(options: argparse.Namespace, auth: ClientAuth | ProtectingAuth) ->
             raise NoResultError(f"the server returned status {status}: {message}")
 
 
-def connect_to(
-    version: Version, options: argparse.Namespace, auth: ClientAuth | ProtectingAuth
-) -> Connection:
-    """Connect to the server given in `options`, for calls to `version` of the program."""
+def open_client(
+    client_class: type[GeneratedClient],
+    options: argparse.Namespace,
+    auth: ClientAuth | ProtectingAuth,
+) -> GeneratedClient:
+    """Connect to the server given in `options`. Without a port, the client asks rpcbind."""
     if options.transport in CHANNELS:
         if options.host != "localhost" or not isinstance(auth, AuthNone | AuthSys):
             raise ValueError("this --transport needs localhost, and --auth=sys or none")
         channel = ipc_suite.connect(options.transport, "calc")
-        return ChannelConnection(channel, timeout=options.timeout, auth=auth)
-    if options.port is None:
-        address = find(options.host, version, options.transport, timeout=options.timeout)
-    else:
-        address = str(Address(options.transport, options.host, options.port))
-    tls = client_tls(options)
-    return connect(address, timeout=options.timeout, auth=auth, tls=tls, program=version)
+        return client_class(ChannelConnection(channel, timeout=options.timeout, auth=auth))
+    return client_class(
+        options.host,
+        options.port,
+        transport=options.transport,
+        timeout=options.timeout,
+        auth=auth,
+        tls=client_tls(options),
+    )
 
 
 if __name__ == "__main__":

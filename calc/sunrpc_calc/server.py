@@ -17,13 +17,12 @@ from rpcgen_py import (
     Registration,
     Server,
     default_flavors,
-    services_of,
 )
 from rpcgen_py.cmdline import KEY_FILE, PROTECTIONS, OneLineErrorParser, add_server_tls, server_tls
 from rpcgen_py.errors import AuthStat, ConnectError, RpcError
 from rpcgen_py.telemetry import LogCalls, SlowCalls
 
-from ._generated.calc import CALC_PROG, CALC_V1, CALC_V2
+from ._generated.calc import CALC_PROG
 from .channels import CHANNELS
 from .service import Calculator1, Calculator2
 
@@ -159,13 +158,15 @@ def serve(options: argparse.Namespace, stack: ExitStack) -> None:
     if options.transport:
         channel = stack.enter_context(ipc_suite.listen(options.transport, "calc"))
         server = ChannelServer(channel, policy=policy, hooks=hooks)
-        print(f"Serving {options.transport} channel calc", flush=True)
     else:
         flavors, tls = create_auth_flavors(options), server_tls(options)
         server = stack.enter_context(Server(policy=policy, flavors=flavors, tls=tls, hooks=hooks))
-        listen(server, options, stack)
     server.add(Calculator1())
     server.add(Calculator2())
+    if isinstance(server, Server):
+        listen(server, options, stack)
+    else:
+        print(f"Serving {options.transport} channel calc", flush=True)
     server.serve_forever()
 
 
@@ -181,7 +182,7 @@ def listen(server: Server, options: argparse.Namespace, stack: ExitStack) -> Non
     if options.no_register:
         print("\n".join(f"Serving at {address}" for address in server.addresses), flush=True)
         return
-    stack.enter_context(Registration(services_of([CALC_V1, CALC_V2], server.addresses)))
+    stack.enter_context(Registration(server))
     if options.auth == "none":
         # Version 2 is registered too, but scripts wait for this exact line, so do not change it.
         program = f"program {CALC_PROG.number:#x}, version 1"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import signal
 import sys
 
-from rpcgen_py import Registration, Server, services_of
+from rpcgen_py import Registration, Server
 from sunrpc_calc.service import Calculator1, Calculator2
 
 
@@ -20,7 +20,7 @@ def main(version: str, *addresses: str) -> None:
         server.add(handler)
         for address in addresses or ("tcp://localhost:0", "udp://localhost:0"):
             server.listen(address)
-        with Registration(services_of([handler.version], server.addresses)):
+        with Registration(server):
             print(f"Registered version {version}", flush=True)
             server.serve_forever()
 

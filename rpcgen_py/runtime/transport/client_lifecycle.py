@@ -249,7 +249,8 @@ class Lifecycle(Dialer, Generic[L]):
         sock = await connect_with(waiter, address, deadline, settings.sockets)
         try:
             if tls is not None:
-                session = await start_tls(waiter, sock, address, tls, settings.program, deadline)
+                server = address.with_endpoint(settings.tls_host, address.port)
+                session = await start_tls(waiter, sock, server, tls, settings.program, deadline)
             await self._open_link(sock, session)
         except BaseException as error:
             sock.close()

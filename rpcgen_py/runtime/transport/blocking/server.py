@@ -42,6 +42,7 @@ from rpcgen_py.runtime.uwsgi import require_threads
 if TYPE_CHECKING:
     from rpcgen_py.runtime.address import Address
     from rpcgen_py.runtime.context import Peer
+    from rpcgen_py.runtime.program import Version
     from rpcgen_py.runtime.server_core import Handler
     from rpcgen_py.runtime.tls.session import TlsContexts
     from rpcgen_py.runtime.transport.blocking.tls import ThreadedPendingHandshake
@@ -205,6 +206,11 @@ class Server:
         else:
             listener.socket.setblocking(False)
             self._wake()
+
+    @property
+    def versions(self) -> tuple[Version, ...]:
+        """The program versions of the handlers that were added."""
+        return tuple(self._core.versions)
 
     @property
     def addresses(self) -> tuple[Address, ...]:

@@ -29,7 +29,7 @@ from rpcgen_py.runtime.program import Version
 from rpcgen_py.runtime.rpcbind import locate
 from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address, parse_registered_address
-from rpcgen_py.runtime.rpcbind.registration import Registration, services_of
+from rpcgen_py.runtime.rpcbind.registration import Registration
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.dialer import Backoff
 from sunrpc_calc._generated.calc import CALC_PROG
@@ -329,7 +329,7 @@ def registered_server(transport: str, port: int = 0) -> Iterator[str]:
     """Run a server on this port (0: any), and yield its address from rpcbind."""
     with (
         serving(f"{transport}://localhost:{port}") as (server, _, _),
-        Registration(services_of([TEST_V1], server.addresses)),
+        Registration(server),
     ):
         yield find("localhost", TEST_V1, transport)
 

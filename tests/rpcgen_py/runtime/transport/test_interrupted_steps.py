@@ -66,7 +66,7 @@ class Obstacle:
         self._server.enter_context(serving(self._address))
         self.address = {
             "name": self._address.replace(host, "slow.test"),
-            "rpcbind": FoundAddress(parse_address(self._address), self._ask_rpcbind),
+            "rpcbind": FoundAddress(parse_address(self._address), "localhost", self._ask_rpcbind),
         }.get(step, self._address)
         self.options: dict[str, Any] = {
             "timeout": STEP_TIMEOUT,

@@ -1,0 +1,89 @@
+"""The way from a generated client's host to a connection: ask rpcbind if needed, then connect."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from rpcgen_py.runtime.address import FoundAddress, parse_host
+from rpcgen_py.runtime.errors import ProgramNotRegisteredError
+from rpcgen_py.runtime.program import check_auth
+from rpcgen_py.runtime.rpcbind.locate import MIN_TIMEOUT, find, find_async
+from rpcgen_py.runtime.transport.client import PendingConnection, connect, connect_async
+from rpcgen_py.runtime.transport.client_options import ClientOptions, check_timeout
+from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from rpcgen_py.runtime.program import Version
+    from rpcgen_py.runtime.rpcbind.locate import Netid
+    from rpcgen_py.runtime.transport.connection import AsyncConnection, Connection
+
+
+class Connector:
+    """The checked arguments of the client class `name`, which `GeneratedClient` explains.
+
+    The lookup and connecting share one `timeout`. Raises TypeError and ValueError.
+    """
+
+    def __init__(
+        self, name: str, host: Any, version: Version, auth: Any, /, **options: Any
+    ) -> None:
+        if isinstance(host, PendingConnection):
+            host.close()  # or Python would also warn that it was never awaited
+            raise TypeError(f"{name}: connect_async(...) was not awaited; await it, or pass a host")
+        self._host = parse_host(host, options.pop("port"), options.pop("transport"))
+        # A `FoundAddress` must stay one, so that the client can ask rpcbind again.
+        self._address = host if isinstance(host, FoundAddress) else self._host.address
+        self._netid: Netid = "udp" if self._host.transport == "udp" else "tcp"
+        if unknown := options.keys() - ClientOptions.__annotations__:
+            names = ", ".join(["port", "transport", "auth", *ClientOptions.__annotations__])
+            raise TypeError(f"{name}: unknown option {min(unknown)!r}; use one of {names}")
+        self._timeout: float = options.get("timeout", DEFAULT_TIMEOUT)
+        check_timeout(self._timeout)
+        check_auth(auth, can_protect=True)
+        self._version = version
+        self._options = {**options, "auth": auth, "program": version}
+
+    def connect(self) -> Connection:
+        """Return a blocking connection. Raises the errors of `find` and `connect`."""
+        deadline = monotonic() + self._timeout
+        with _suggesting_transport():
+            address = self._address or self._look_up(find)
+        connection = connect(address, **self._options_until(deadline))
+        connection.timeout = self._timeout
+        return connection
+
+    async def connect_async(self) -> AsyncConnection:
+        """Return a connection for asyncio. Raises the errors of `find` and `connect`."""
+        deadline = monotonic() + self._timeout
+        with _suggesting_transport():
+            address = self._address or await self._look_up(find_async)
+        connection = await connect_async(address, **self._options_until(deadline))
+        connection.timeout = self._timeout
+        return connection
+
+    def _look_up(self, finder: Any) -> Any:
+        service = self._host.host, self._version, self._netid
+        wait_for_ready = self._options.get("wait_for_ready", False)
+        return finder(*service, timeout=self._timeout, wait_for_ready=wait_for_ready)
+
+    def _options_until(self, deadline: float) -> dict[str, Any]:
+        return {**self._options, "timeout": max(deadline - monotonic(), MIN_TIMEOUT)}
+
+
+@contextmanager
+def _suggesting_transport() -> Iterator[None]:
+    """Name the option for a service that has only the other transport.
+
+    The client does not switch by itself, because UDP limits the size of calls and may repeat them.
+    """
+    try:
+        yield
+    except ProgramNotRegisteredError as error:
+        if transports := {netid.removesuffix("6") for netid in error.netids} & {"tcp", "udp"}:
+            message = f"{error}; pass transport={min(transports)!r}"
+            raise ProgramNotRegisteredError(message, error.netids) from None
+        raise

@@ -1,0 +1,139 @@
+"""`serve` and `serve_async`: addresses, rpcbind, signals, and mistakes in their arguments."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rpcgen_py import serve, serve_async
+from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncServer, CALC_V1Client, operands
+from sunrpc_calc.service import Calculator1
+from tests.certificates import authority
+from tests.network_namespaces import PrivateHost, command, first_line
+from tests.ports import free_ports
+from tests.rpcgen_py.runtime.transport.harness import wait_until
+
+HANDLERS = """
+import asyncio, os, signal, sys, time
+from rpcgen_py import serve, serve_async
+from sunrpc_calc._generated.calc import CALC_V1AsyncServer, CALC_V1Server
+
+signal.signal(signal.SIGINT, signal.default_int_handler)  # the tests may be a background job
+
+class Blocking(CALC_V1Server):
+    def ADD(self, arg, context):
+        return int(input("running\\n"))
+
+    def SUBTRACT(self, arg, context):
+        if not (child := os.fork()):
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(5)
+            os._exit(0)
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+class Async(CALC_V1AsyncServer):
+    async def ADD(self, arg, context):
+        return int(await asyncio.to_thread(input, "running\\n"))
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("handler", ["Blocking", "Async"])
+@pytest.mark.slow_repetitions
+def test_signal_unregisters_and_finishes_calls(handler: str, number: int) -> None:
+    with PrivateHost(rpcbind=True) as host:
+        program = f"{HANDLERS}\nserve({handler}(), grace=60); print('returned')"
+        server = host.start(sys.executable, "-W", "error", "-c", program)
+        assert first_line(server.stdout).startswith("Serving CALC_V1 at")
+        entries = re.findall(rf"{CALC_V1.program} +1 +(\w+) +127\.", host.run("rpcinfo").stdout)
+        assert sorted(entries) == ["tcp", "udp"]
+        client = host.start(command("calc-client"), "--timeout=60", "localhost", "add", "5", "3")
+        assert first_line(server.stdout) == "running"
+        server.send_signal(number)
+        wait_until(lambda: str(CALC_V1.program) not in host.run("rpcinfo").stdout)
+        server.send_signal(number)  # `timeout` and terminals also signal the process group
+        assert server.communicate("8\n", timeout=60) == ("returned\n", "")
+        assert client.communicate(timeout=60) == ("Result: 8\n", "")
+
+
+def test_sigterm_still_ends_forked_process() -> None:
+    words = [sys.executable, "-W", "ignore", "-c", f"{HANDLERS}\nserve(Blocking(), register=False)"]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            with CALC_V1Client(first_line(server.stdout).split()[3]) as client:
+                assert client.SUBTRACT(operands(0, 0)) == -signal.SIGTERM
+        finally:
+            server.terminate()
+    assert server.returncode == 0
+
+
+async def start(capsys: pytest.CaptureFixture[str], **options: Any) -> tuple[Any, list[str]]:
+    """Serve in a task, without rpcbind. Return the task, and the addresses that it has printed."""
+    task = asyncio.create_task(serve_async(CALC_V1AsyncServer(), register=False, **options))
+    while not sys.stdout.getvalue().endswith("\n"):
+        await asyncio.wait([task], timeout=0.005)
+        assert not task.done(), task.result()
+    return task, capsys.readouterr().out.split()[3:]
+
+
+async def test_addresses(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    tcp, udp, unix = f"tcp://localhost:{port}", f"udp://localhost:{port}", f"unix://{tmp_path}/s"
+    with socket.create_server(("127.0.0.1", 0)) as sock:
+        for options, expected in [
+            ({"port": port}, [tcp, udp]),
+            ({"host": f"localhost:{port}"}, [tcp, udp]),
+            ({"host": "udp://localhost", "port": port}, [udp]),
+            ({"host": unix}, [unix]),
+            ({"host": f"fd://{sock.fileno()}"}, [f"tcp://127.0.0.1:{sock.getsockname()[1]}"]),
+            ({"port": port, "tls": authority().server}, [tcp]),
+        ]:
+            task, addresses = await start(capsys, **options)
+            task.cancel()
+            await asyncio.wait([task])
+            assert addresses == expected
+    assert not (tmp_path / "s").exists()
+
+
+async def test_signal_reaches_all_servers_and_own_handler(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    received = []
+    previous = signal.signal(signal.SIGTERM, handler := lambda number, _: received.append(number))
+    try:
+        first, *others = [(await start(capsys))[0] for _ in range(3)]
+        first.cancel()
+        await asyncio.wait([first])
+        signal.raise_signal(signal.SIGTERM)
+        await asyncio.gather(*others)
+        assert (received, signal.getsignal(signal.SIGTERM)) == ([signal.SIGTERM], handler)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+@pytest.mark.parametrize(
+    ("handlers", "options", "message"),
+    [
+        ((), {}, "pass handlers"),
+        ((Calculator1(), "localhost:4000"), {}, "port=4000"),
+        ((Calculator1,), {}, "is a class"),
+        ((Calculator1(), CALC_V1AsyncServer()), {}, "derive it from CALC_V1AsyncServer"),
+        ((Calculator1(),), {"port": "4000"}, "not a port"),
+    ],
+)
+def test_invalid_argument_is_explained(handlers: Any, options: Any, message: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=message):
+        serve(*handlers, register=False, **options)
+
+
+async def test_serve_in_event_loop_names_serve_async() -> None:
+    with pytest.raises(RuntimeError, match="await serve_async"):
+        serve(CALC_V1AsyncServer(), register=False)
