@@ -5,7 +5,7 @@ from argparse import ArgumentParser
 
 from board import BOARD_V1Client
 
-from rpcgen_py import AuthSys, RpcError, connect
+from rpcgen_py import AuthSys, RpcError
 
 
 def main() -> None:
@@ -14,9 +14,8 @@ def main() -> None:
     parser.add_argument("port", type=int, help="TCP port on localhost")
     parser.add_argument("text", nargs="?")
     options = parser.parse_args()
-    address = f"tcp://127.0.0.1:{options.port}"
     try:
-        with BOARD_V1Client(connect(address, auth=AuthSys.of_process())) as board:
+        with BOARD_V1Client("127.0.0.1", options.port, auth=AuthSys.of_process()) as board:
             if options.text is not None:
                 board.POST_NOTICE(options.text)
             notice = board.READ_NOTICE()

@@ -5,7 +5,7 @@ from typing import Any
 
 from board import BOARD_V1Server, notice
 
-from rpcgen_py import AUTH_SYS, Context, Identity, Policy, Procedure, Server
+from rpcgen_py import AUTH_SYS, Context, Identity, Policy, Procedure, serve
 from rpcgen_py.errors import AuthStat
 
 
@@ -45,10 +45,8 @@ def main() -> None:
     parser.add_argument("--users", type=int, nargs="+", default=[], metavar="UID")
     parser.add_argument("--groups", type=int, nargs="+", default=[], metavar="GID")
     options = parser.parse_args()
-    with Server(policy=admit_only(set(options.users), set(options.groups))) as server:
-        server.add(Board())
-        print("Serving at", server.listen(f"tcp://127.0.0.1:{options.port}"), flush=True)
-        server.serve_forever()
+    policy = admit_only(set(options.users), set(options.groups))
+    serve(Board(), host="tcp://127.0.0.1", port=options.port, register=False, policy=policy)
 
 
 if __name__ == "__main__":

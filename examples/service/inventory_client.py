@@ -6,21 +6,20 @@ Start inventory_server.py first. The client asks the host's rpcbind for the serv
     took 3 bolts, 2 remain
     cannot take 3 bolts, there are only 2
 
-Without rpcbind, pass the address that the server printed, such as tcp://127.0.0.1:40123.
+To skip rpcbind, pass an address that the server printed, such as tcp://localhost:40123.
 """
 
 import sys
 from argparse import ArgumentParser
 
 from inventory import (
-    INVENTORY_V1,
     INVENTORY_V1Client,
     order,
     take_result_TAKEN,
     take_result_TOO_FEW,
 )
 
-from rpcgen_py import RpcError, connect, find
+from rpcgen_py import RpcError
 
 
 def take_bolts(inventory: INVENTORY_V1Client, count: int) -> None:
@@ -38,8 +37,7 @@ def main() -> None:
     parser.add_argument("server", help="a host that runs rpcbind, or tcp://HOST:PORT")
     server = parser.parse_args().server
     try:
-        address = server if "://" in server else find(server, INVENTORY_V1)
-        with INVENTORY_V1Client(connect(address)) as inventory:
+        with INVENTORY_V1Client(server) as inventory:
             inventory.ADD(order("bolt", 5))
             take_bolts(inventory, 3)
             take_bolts(inventory, 3)

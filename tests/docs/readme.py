@@ -47,6 +47,7 @@ def with_documented_figures(output: str) -> str:
     """Replace the user's ids and the figures that vary by those in the README."""
     output = re.sub(rf"\b(uid[ =]){os.getuid()}\b", r"\g<1>1000", output)
     output = re.sub(rf"\bgid={os.getgid()}\b", "gid=1000", output)
+    output = re.sub(r":\d+ udp://localhost:\d+$", ":40123 udp://localhost:51234", output)
     return re.sub(
         r"^\d{4,} (of 10000 .*) [\d.]+ µs$", r"9998 \1 2.0 µs", output, flags=re.MULTILINE
     )
