@@ -141,6 +141,7 @@ PUBLIC_NAMES = {
         "connect_async": "rpcgen_py.runtime.transport.client",
         "default_flavors": "rpcgen_py.runtime.auth.flavor",
         "discover": "rpcgen_py.runtime.rpcbind.locate",
+        "errors": "rpcgen_py",
         "expect": "rpcgen_py.runtime.errors",
         "find": "rpcgen_py.runtime.rpcbind.locate",
         "from_dict": "rpcgen_py.dynamic.dicts",
