@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from rpcgen_py.runtime.duplicate_request_cache import RUN, DuplicateRequestCache, call_key
 from rpcgen_py.runtime.errors import RpcError
-from rpcgen_py.runtime.hooks import UNKNOWN, CallDetails, Observation
+from rpcgen_py.runtime.hooks import UNKNOWN, CallDetails, Hook, Observation
 from rpcgen_py.runtime.message import read_reply
 from rpcgen_py.runtime.precomputed_headers import MARK_SIZE, PLAIN_SUCCESS
 from rpcgen_py.runtime.program import null_procedure
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from contextvars import Context
 
     from rpcgen_py.runtime.duplicate_request_cache import Key
-    from rpcgen_py.runtime.hooks import Hook
     from rpcgen_py.runtime.server_call import ServerConnection
 
 _unpack_numbers = Struct(">III").unpack_from  # program, version, procedure
@@ -49,6 +48,8 @@ class HookedServerCore(ServerCore):
     def __init__(self, hooks: Iterable[Hook], **options: Any) -> None:
         super().__init__(**options)
         self._hooks = tuple(hooks)
+        if not all(isinstance(hook, Hook) for hook in self._hooks):
+            raise TypeError(f"hooks={hooks!r}: pass instances of subclasses of Hook")
 
     def accept(
         self,

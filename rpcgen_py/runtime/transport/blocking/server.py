@@ -22,9 +22,8 @@ from rpcgen_py.runtime.transport.limits import (
     HandlerSemaphore,
     HandshakeQueue,
     MemoryQuota,
-    check_counts,
+    check_options,
     check_transport,
-    document_options,
     resolve_server_options,
 )
 from rpcgen_py.runtime.transport.listeners import bind, listening_address
@@ -116,7 +115,7 @@ class Server:
     `max_workers` or `max_queued` is below 1.
     """
 
-    @document_options
+    @check_options
     def __init__(
         self,
         *,
@@ -126,9 +125,6 @@ class Server:
         **options: Unpack[ServerOptions],
     ) -> None:
         reject_eventlet()
-        check_counts(
-            max_connections=max_connections, max_workers=max_workers, max_queued=max_queued
-        )
         self._core, self._limits, self._contexts = resolve_server_options(
             max_connections=max_connections, max_queued=max_queued, **options
         )
