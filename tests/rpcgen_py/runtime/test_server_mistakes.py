@@ -7,7 +7,10 @@ from typing import Any
 
 import pytest
 
-from rpcgen_py import AUTH_SYS, AsyncServer, AuthSys, Hook, Server
+from rpcgen_py import AUTH_SYS, AsyncServer, AuthSys, ChannelServer, Hook, Server, connect
+from rpcgen_py.testing import connect_to
+from sunrpc_calc._generated.calc import CALC_V1AsyncServer, CALC_V1Server
+from tests.rpcgen_py.runtime.transport.harness import hosting
 
 
 @pytest.mark.parametrize("server", [Server, AsyncServer])
@@ -33,3 +36,24 @@ def test_every_option_rejects_a_wrong_type(server: Any) -> None:
 def test_unknown_option_is_explained(server: Any, name: str, advice: str) -> None:
     with pytest.raises(TypeError, match=f"^{server.__name__} has no option '{name}'; .*{advice}"):
         server(**{name: 1})
+
+
+class AsyncAdder(CALC_V1Server):
+    async def ADD(self, arg: object, context: object) -> int:
+        return 0
+
+
+@pytest.mark.parametrize(
+    ("handler", "message"),
+    [
+        (AsyncAdder(), "AsyncAdder is for asyncio"),
+        (CALC_V1AsyncServer(), "CALC_V1AsyncServer is for asyncio"),
+        (AsyncAdder, "is a class"),
+        (print, "is not a handler"),
+    ],
+)
+def test_wrong_kind_of_handler_is_rejected(handler: Any, message: str) -> None:
+    with hosting() as address, connect(address) as connection:
+        for add in (Server().add, ChannelServer(None).add, connect_to, connection.serve):
+            with pytest.raises(TypeError, match=message):
+                add(handler)

@@ -12,8 +12,8 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Self, Unpack
 
-from rpcgen_py.runtime.program import GeneratedAsyncServer
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.server_core import require_blocking
 from rpcgen_py.runtime.transport.blocking.server_stream import SharedState, ThreadedServerStream
 from rpcgen_py.runtime.transport.connection import SignalSafeEvent
 from rpcgen_py.runtime.transport.idleness import IdleEvictor
@@ -161,8 +161,7 @@ class Server:
         Raises ValueError if the version is already served, and TypeError for a class, an asyncio
         handler, or a method such as `add` or `add_1_svc` in place of `ADD`.
         """
-        if isinstance(handler, GeneratedAsyncServer):
-            raise TypeError(f"{type(handler).__name__} is for asyncio: serve it by AsyncServer")
+        require_blocking(handler, "AsyncServer")
         self._core.add(handler, program)
 
     def listen(self, address: Address | str | socket.socket, *, mode: int | None = None) -> Address:
