@@ -148,7 +148,8 @@ class Observation:
         for hook in hooks:
             try:
                 hook.before(self.call)
-            except RpcError:
+            except RpcError as error:
+                error.is_from_client |= self.call.side == "client"
                 raise
             except BaseException as error:
                 # On a client, let exceptions such as KeyboardInterrupt propagate.

@@ -264,7 +264,8 @@ def reject_call(data: bytes, start: int, end: int) -> bytes | None:
 
 def with_tcp_hint(error: RemoteSystemError) -> RemoteSystemError:
     """Return the error with a hint, as SYSTEM_ERR can mean that the result is too large for UDP."""
-    return RemoteSystemError(f"{error}; if its result has more than {MAX_DATAGRAM} bytes, use TCP")
+    error.args = (f"{error.reason}; if its result has more than {MAX_DATAGRAM} bytes, use TCP",)
+    return error
 
 
 class DatagramSocket:

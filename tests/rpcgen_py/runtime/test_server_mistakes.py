@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from rpcgen_py import AUTH_SYS, AsyncServer, AuthSys, ChannelServer, Hook, Server, connect
+from rpcgen_py.errors import AuthError, AuthStat, ProcedureUnavailableError, RemoteSystemError
 from rpcgen_py.testing import connect_to
-from sunrpc_calc._generated.calc import CALC_V1AsyncServer, CALC_V1Server
+from sunrpc_calc._generated.calc import CALC_V1AsyncServer, CALC_V1Client, CALC_V1Server, operands
 from tests.rpcgen_py.runtime.transport.harness import hosting
 
 
@@ -57,3 +58,34 @@ def test_wrong_kind_of_handler_is_rejected(handler: Any, message: str) -> None:
         for add in (Server().add, ChannelServer(None).add, connect_to, connection.serve):
             with pytest.raises(TypeError, match=message):
                 add(handler)
+
+
+@pytest.mark.logs_traceback("AuthError|ProcedureUnavailableError|RemoteSystemError")
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+@pytest.mark.parametrize("source", ["tcp", "udp", "hook"])
+@pytest.mark.parametrize("error_class", [AuthError, ProcedureUnavailableError, RemoteSystemError])
+def test_escaped_refusal_is_a_system_error(
+    kind: str, source: str, error_class: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Refuser(CALC_V1Server, Hook):
+        def ADD(self, *_: object) -> int:
+            raise error_class(AuthStat.AUTH_TOOWEAK)
+
+        before = ADD
+
+    class Front(CALC_V1Server):
+        def ADD(self, arg: operands, context: object) -> int:
+            return back.ADD(arg)
+
+    hooks = [Refuser()] if source == "hook" else []
+    with (
+        hosting(Refuser(), at=f"{'tcp' if hooks else source}://127.0.0.1:0") as back_address,
+        hosting(Front(), kind=kind) as front_address,
+        CALC_V1Client(connect(back_address, hooks=hooks)) as back,
+        CALC_V1Client(connect(front_address)) as front,
+    ):
+        with pytest.raises(error_class):
+            back.ADD(operands(5, 3))
+        with pytest.raises(RemoteSystemError):
+            front.ADD(operands(5, 3))
+    assert error_class.__name__ in caplog.text
