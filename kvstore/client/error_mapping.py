@@ -136,4 +136,4 @@ def _describe_rejection(failure: AuthError | CredentialsError | TlsError, addres
         return str(failure)
     if isinstance(failure, AuthError) and failure.stat == AuthStat.AUTH_TOOWEAK:
         return f"{address}: the node accepts only encrypted calls; use TLS (tls=True, kvctl --tls)"
-    return f"{address}: {failure}"
+    return f"{address}: {failure.reason}"

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import product
 from typing import Any
 
 import pytest
 
-from rpcgen_py import AsyncServer, AuthSys, Hook, Server, connect, require_auth_sys
+from rpcgen_py import AsyncServer, AuthNone, AuthSys, Hook, Server, connect, require_auth_sys
 from rpcgen_py.errors import AuthError, AuthStat
 from rpcgen_py.runtime._generated.rpc_msg import auth_stat
 from rpcgen_py.testing import connect_to
@@ -80,3 +81,12 @@ def test_require_auth_sys() -> None:
         assert client.ADD(operands(5, 3)) == 8
     with CALC_V1Client(connect_as()) as client, pytest.raises(AuthError, match="AUTH_TOOWEAK"):
         client.ADD(operands(5, 3))
+
+
+def test_only_a_caller_without_credentials_is_told_to_send_some() -> None:
+    for auth, own_auth in product([None, AuthNone(), AuthSys(0, 0)], repeat=2):
+        connection = connect_to(Adder(), auth=auth, policy=lambda *_: False)
+        with CALC_V1Client(connection, auth=own_auth) as client, pytest.raises(AuthError) as raised:
+            client.ADD(operands(5, 3))
+        has_advice = "auth=AuthSys.of_process()" in str(raised.value)
+        assert has_advice != isinstance(own_auth or auth, AuthSys)
