@@ -95,11 +95,17 @@ def _format_class(module: str, cls: type) -> str:
 
 
 def _format_entry(module: str, name: str, value: object) -> str:
+    if inspect.ismodule(value) and hasattr(value, "__all__"):
+        return f":py:mod:`{value.__name__}` has a page of its own.\n"
     if inspect.ismodule(value):
         return f".. automodule:: {value.__name__}\n\n.. currentmodule:: {module}\n"
     if inspect.isclass(value):
         return _format_class(module, value)
     if inspect.isfunction(value):
+        # Autodoc would show only the overloads, which hide parameters behind `**options`.
+        analyzer = ModuleAnalyzer.for_module(value.__module__)
+        analyzer.analyze()
+        analyzer.overloads.pop(name, None)
         return f".. autofunction:: {name}\n"
     docstring = "\n".join(_mark_as_markdown(_find_constant_docstring(module, name)))
     option = f"   :value: {value!r}\n" if isinstance(value, int | str | tuple) else ""

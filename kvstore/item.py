@@ -13,6 +13,11 @@ from msgspec import Struct
 class Item(Struct, frozen=True, gc=False):
     """A key and its value, with revision metadata.
 
+        store.put("config", '{"workers": 4}')
+        item = store.get("config")
+        print(item.json()["workers"], item.mod_revision)
+
+    `key` and `value` are always `bytes`; `text` and `json` decode the value.
     `create_revision` and `mod_revision` are the revisions that created and last changed the key.
     `key_version` counts its changes: it is 1 for a new key. The key is deleted when its `lease`
     ends; 0 means no lease.

@@ -13,7 +13,17 @@ if TYPE_CHECKING:
 
 
 class Context(Protocol):
-    """Details of the call that a handler is processing."""
+    """Details of the call that a handler is processing.
+
+        class Calculator(CALC_V1Server):
+            def ADD(self, arg, context):
+                print(f"uid {context.identity.uid} calls from {context.peer}")
+                return arg.a + arg.b
+
+    The server passes it to each handler, after the procedure's arguments. Use `identity` to see who
+    calls, `state` to keep data between the calls of a connection, and `cancelled` to stop long work
+    that nobody waits for.
+    """
 
     @property
     def procedure(self) -> Procedure[..., Any]:
@@ -77,6 +87,11 @@ class Context(Protocol):
 
 class Identity(Struct, frozen=True):
     """A caller: the flavor of its credential, the user that the credential names, and the peer.
+
+        def only_alice(identity, procedure):
+            return identity.principal == "alice@EXAMPLE.TEST"
+
+    A `Policy` gets it as its first argument, and a handler finds it in `context.identity`.
 
     `flavor` is `rpcgen_py.AUTH_NONE`, `AUTH_SYS`, `AUTH_DH` or `RPCSEC_GSS` (Kerberos).
 

@@ -37,6 +37,12 @@ current_call: Final[ContextVar[CallDetails | None]] = ContextVar(
 class Hook:
     """The base class of hooks. Override the methods that you need; the others do nothing.
 
+        class PrintCalls(Hook):
+            def after(self, call, result):
+                print(call.procedure.name, "returned", result)
+
+        server = Server(hooks=[PrintCalls()])  # connect takes hooks, too
+
     For every call, `before` runs first, and then either `after` or `error`. If there are several
     hooks, `before` runs in their order, and `after` and `error` run in reverse order.
 

@@ -51,7 +51,13 @@ def test_reference_has_every_public_name(site: Path, package: ModuleType) -> Non
         path = f"docs/api/{module.__name__}.html"
         assert f'href="{path}"' in navigation
         anchors = set(re.findall(r' id="(?:module-)?([\w.]+)"', (site / path).read_text()))
+        anchors.update(other.__name__ for other in modules if hasattr(other, "__all__"))
         assert {f"{module.__name__}.{name}" for name in module.__all__} <= anchors
+
+
+@pytest.mark.slow
+def test_signatures_list_their_options(site: Path) -> None:
+    assert "Unpack" not in (site / "docs/api/kvstore.html").read_text()
 
 
 @pytest.mark.slow

@@ -61,6 +61,11 @@ _MAX_WAKE_BYTES: Final = 64
 class Server:
     """An RPC server on any number of TCP, UDP and Unix sockets, with a thread for each connection.
 
+        with Server(policy=require_auth_sys) as server:
+            server.add(Calculator())
+            print(server.listen("tcp://127.0.0.1:0"))
+            server.serve_forever()
+
     A handler may block. It may also return a `concurrent.futures.Future`: the reply is sent when
     the future is done. At most `max_workers` handlers run at once over streams, first come, first
     served, and the same number again for each UDP socket. If your handlers call this server
@@ -69,21 +74,18 @@ class Server:
 
     To use all cores, call `listen`, fork some processes, and call `serve_forever` in each of them.
 
-    If there are more than `max_connections`, the server closes the connection that has been idle
-    longest, if it has been idle for at least `evict_after` seconds. Otherwise it closes the new
-    one. If the process runs out of file descriptors first, the new one waits until another can be
-    closed. The server stops reading from a connection while `max_queued` of its calls are
-    unanswered.
-
-    With `tls`, clients use TLS on TCP (RFC 9289). Unix sockets are never encrypted, and UDP is not
-    available if TLS is required.
-
-    `policy` decides which callers may call which procedures. `flavors` are the accepted kinds of
-    credentials (default: AUTH_NONE and AUTH_SYS). `strict` rejects arguments that are not in
-    canonical form (see `ServerCore`). Set `record_marking` to "lenient" for clients that send wrong
-    record marks: they never mark the last fragment, or count the mark itself as 4 bytes of the
-    call. `call_timeout` (seconds) sets `deadline` in the handlers' context. `hooks` run around each
-    handler (see `Hook`).
+    - `policy`: a `Policy`, which decides who may call what (default: allow everyone)
+    - `flavors`: the accepted kinds of credentials (RFC 5531 §8.2), such as `[KerberosServer()]`
+      (default: AUTH_NONE and AUTH_SYS)
+    - `tls`: `TlsOptions`, to encrypt TCP (RFC 9289). Unix sockets are never encrypted, and UDP is
+      not available if TLS is required (default: no TLS)
+    - `hooks`: objects that run around each handler; see `Hook` (default: none)
+    - `max_workers`: the number of handlers that run at once (default: 16)
+    - `call_timeout`: seconds until the `deadline` in a handler's `Context` (default: no deadline)
+    - `strict`: reject arguments with trailing bytes or nonzero padding, as RFC 4506 asks (default:
+      False, as in C)
+    - `record_marking`: "lenient" accepts clients that never mark the last fragment, or count the
+      mark itself as 4 bytes of the call (RFC 5531 §11; default: "strict")
 
     If a client retransmits a call on the same connection before the reply, it runs only once. With
     `replay_across_connections`, the server also recognizes calls that a host retransmits over a new
@@ -92,7 +94,13 @@ class Server:
 
     The other options protect the server from its clients:
 
-    - `max_length`: the longest `<>` array, string or opaque data in arguments and results
+    - `max_connections`: beyond this number, the server closes the connection that has been idle
+      longest, if it has been idle for `evict_after` seconds, or else the new one (default: 256). If
+      the process runs out of file descriptors first, the new one waits until another can be closed
+    - `max_queued`: the server stops reading from a connection while this many of its calls are
+      unanswered (default: 64)
+    - `max_length`: the longest `<>` array, string or opaque data in arguments and results, in
+      elements or bytes (default: 16,777,216)
     - `max_record`: the largest call in bytes; a larger one closes its connection (default: enough
       for `max_length`)
     - `max_buffered`: bytes of waiting and partly received calls, over all connections, and
@@ -111,8 +119,8 @@ class Server:
     - `handshake_timeout`: with `tls`, seconds until the first call (default: 10, or no limit if
       TLS is not required)
 
-    Raises ValueError if a file of `tls` is missing or invalid, or if `max_connections`,
-    `max_workers` or `max_queued` is below 1.
+    Raises TypeError for an unknown option or a value of the wrong type. Raises ValueError if a
+    count or size is below 1, a time is negative, or a file of `tls` is missing or invalid.
     """
 
     @check_options
@@ -157,6 +165,8 @@ class Server:
     def add(self, handler: Handler, *, program: int | None = None) -> None:
         """Serve a program version with an instance of your subclass of its generated server class.
 
+            server.add(Calculator())
+
         `program` replaces the number of the `.x` file, for numbers that are chosen at run time.
         Raises ValueError if the version is already served, and TypeError for a class, an asyncio
         handler, or a method such as `add` or `add_1_svc` in place of `ADD`.
@@ -166,6 +176,9 @@ class Server:
 
     def listen(self, address: Address | str | socket.socket, *, mode: int | None = None) -> Address:
         """Listen on `tcp://host:port`, `udp://host:port` or `unix:///path`; return the address.
+
+            address = server.listen("tcp://127.0.0.1:0")
+            print(address.port)
 
         You can call this before or after `start`. `localhost` and an empty host mean both IPv4 and
         IPv6. Port 0 means any free port; the returned address has its number. The file of a Unix
