@@ -10,6 +10,7 @@ from asyncio import CancelledError
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from inspect import iscoroutinefunction
 from struct import Struct
 from time import monotonic
 from types import CoroutineType
@@ -48,8 +49,9 @@ class HookedServerCore(ServerCore):
     def __init__(self, hooks: Iterable[Hook], **options: Any) -> None:
         super().__init__(**options)
         self._hooks = tuple(hooks)
-        if not all(isinstance(hook, Hook) for hook in self._hooks):
-            raise TypeError(f"hooks={hooks!r}: pass instances of subclasses of Hook")
+        for hook in self._hooks:
+            if not isinstance(hook, Hook) or iscoroutinefunction(hook.before):
+                raise TypeError(f"hooks: pass Hook instances without async methods, not {hook!r}")
 
     def accept(
         self,

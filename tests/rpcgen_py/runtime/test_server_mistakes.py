@@ -89,3 +89,12 @@ def test_escaped_refusal_is_a_system_error(
         with pytest.raises(RemoteSystemError):
             front.ADD(operands(5, 3))
     assert error_class.__name__ in caplog.text
+
+
+def test_async_hook_is_rejected() -> None:
+    class Guard(Hook):
+        async def before(self, call: object) -> None:
+            raise AuthError(AuthStat.AUTH_TOOWEAK)
+
+    with pytest.raises(TypeError, match="without async"):
+        AsyncServer(hooks=[Guard()])
