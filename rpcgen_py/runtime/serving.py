@@ -8,13 +8,15 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from inspect import signature
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack
 
 from rpcgen_py.runtime.address import Address, parse_host
 from rpcgen_py.runtime.cleanup import run_cleanup
-from rpcgen_py.runtime.program import GeneratedAsyncServer
+from rpcgen_py.runtime.program import GeneratedAsyncServer, GeneratedServer
 from rpcgen_py.runtime.rpcbind.registration import Registration
+from rpcgen_py.runtime.server_core import require_blocking
 from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.connection import SignalSafeEvent
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from rpcgen_py.runtime.server_core import Handler
+
+S = TypeVar("S", Server, AsyncServer)
 
 
 class ServeOptions(ServerOptions, total=False):
@@ -78,8 +82,7 @@ def serve(
             serve_async(*handlers, host=host, port=port, register=register, grace=grace, **options)
         )
         return
-    server, stopped = Server(**options), SignalSafeEvent()
-    _add_handlers(server, handlers)
+    server, stopped = _create_server(Server, handlers, options), SignalSafeEvent()
     with _on_stop_signal(stopped.set), ExitStack() as stack:
         stack.callback(server.stop, float(grace))
         addresses = [server.listen(url) for url in _addresses(host, port, options)]
@@ -111,8 +114,7 @@ async def serve_async(
     A signal makes it return instead of ending the program, so if it runs as a background task,
     stop your other tasks when it is done.
     """
-    server, stopped = AsyncServer(**cast("ServerOptions", options)), asyncio.Event()
-    _add_handlers(server, handlers)
+    server, stopped = _create_server(AsyncServer, handlers, options), asyncio.Event()
     loop, stack, grace = asyncio.get_running_loop(), ExitStack(), float(grace)
 
     async def stop() -> None:
@@ -138,14 +140,24 @@ def _is_loop_running() -> bool:
     return False
 
 
-def _add_handlers(server: Server | AsyncServer, handlers: Sequence[Handler]) -> None:
+def _create_server(server_class: type[S], handlers: Sequence[Handler], options: Any) -> S:
+    """Return a server with these handlers. Raises TypeError and ValueError."""
     if not handlers or any(isinstance(handler, str | int | list | tuple) for handler in handlers):
         raise TypeError('serve: pass handlers, then options: serve(A(), B(), host="", port=4000)')
+    if unknown := options.keys() - signature(server_class).parameters.keys():
+        raise TypeError(
+            f"serve has no option {min(unknown)!r}; use host (a name or a URL such as tcp://name), "
+            f"port, register, policy=require_auth_sys, or see help({server_class.__name__})"
+        )
+    server = server_class(**options)
     for handler in handlers:
+        if isinstance(handler, GeneratedServer):
+            base = f"the base class {handler.version.name}AsyncServer"
+            require_blocking(handler, base)
+            if isinstance(server, AsyncServer):
+                raise TypeError(f"{type(handler).__name__} would block the event loop; use {base}")
         server.add(handler)
-        if isinstance(server, AsyncServer) and not isinstance(handler, GeneratedAsyncServer):
-            name, base = type(handler).__name__, f"{handler.version.name}AsyncServer"
-            raise TypeError(f"{name}: it would block the event loop; derive it from {base}")
+    return server
 
 
 def _addresses(host: str, port: int | None, options: ServeOptions) -> Sequence[Address | str]:

@@ -27,6 +27,10 @@ NAMES = [
     *(f"kvstore.{name}" for name in STORE_NAMES.split()),
     *(f"kvstore.{cls}.{name}" for cls in ("Store", "AsyncStore") for name in METHODS.split()),
 ]
+RPCBIND_NAMES = [
+    f"rpcgen_py.{name}" for name in ("serve", "find", "Registration", "GeneratedClient.__init__")
+]
+"""Names whose examples would use this host's rpcbind. The README's test runs the like."""
 
 
 class Calculator(calc.CALC_V1Server):
@@ -62,7 +66,9 @@ async def test_example_runs(name: str, addresses: tuple[str, str]) -> None:
                 await coroutine
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if not name.endswith("_async")])
+@pytest.mark.parametrize(
+    "name", [name for name in NAMES + RPCBIND_NAMES if not name.endswith("_async")]
+)
 def test_options_are_documented_with_their_defaults(name: str) -> None:
     value = resolve_name(name)
     text = " ".join(value.__doc__.split())

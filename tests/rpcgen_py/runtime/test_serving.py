@@ -119,13 +119,20 @@ async def test_signal_reaches_all_servers_and_own_handler(
         signal.signal(signal.SIGTERM, previous)
 
 
+class WrongBase(Calculator1):
+    async def ADD(self, arg: operands, context: object) -> int:
+        return 0
+
+
 @pytest.mark.parametrize(
     ("handlers", "options", "message"),
     [
         ((), {}, "pass handlers"),
         ((Calculator1(), "localhost:4000"), {}, "port=4000"),
         ((Calculator1,), {}, "is a class"),
-        ((Calculator1(), CALC_V1AsyncServer()), {}, "derive it from CALC_V1AsyncServer"),
+        ((Calculator1(), CALC_V1AsyncServer()), {}, "block the event loop"),
+        ((WrongBase(),), {}, "base class CALC_V1AsyncServer"),
+        ((Calculator1(),), {"address": ":1"}, "no option 'address'; use host"),
         ((Calculator1(),), {"port": "4000"}, "not a port"),
     ],
 )
