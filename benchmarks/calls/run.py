@@ -1,6 +1,6 @@
 """Calls per second over each transport, compared with C and grpcio, all pinned to one core.
 
-Builds the C peers: stock rpcgen's calculator server, and the load generator.
+Builds the C peers: stock rpcgen's calculator and echo servers, and their load generators.
 """
 
 from __future__ import annotations
@@ -22,6 +22,9 @@ from benchmarks.report import Figures, Row, Section
 PROJECT = Path(__file__).resolve().parents[2]
 SERVER_SOURCES = ("direct_server.c", "calc_services.c", "calc_service.c", "endpoint.h")
 ROUNDS = 5
+ECHO_SIZES = {"100 kB": 100_000, "1 MB": 1_000_000}
+ECHO_BYTES = 200_000_000
+"""The bytes that each load of large calls sends."""
 CORE = str((os.cpu_count() or 1) - 1)
 PIN_COMMAND = ("taskset", "-c", CORE)
 PYTHON = (*PIN_COMMAND, sys.executable, "-m")
@@ -119,6 +122,23 @@ def _loads(directory: Path, stack: ExitStack, scale: float) -> list[Load]:
     return loads
 
 
+def _echo_loads(directory: Path, stack: ExitStack, scale: float) -> Iterator[Load]:
+    """Start the echo servers, and yield the large calls of each one's own client."""
+    c_server = (*PIN_COMMAND, str(directory / "echo_server"), "0")
+    for name, server_command, client_command in (
+        ("C", c_server, (*PIN_COMMAND, str(directory / "echo_load"))),
+        ("our threads", _python_command("echo", "threads"), _python_command("echo", "threads")),
+        ("our asyncio", _python_command("echo", "asyncio"), _python_command("echo", "asyncio")),
+        ("grpcio", _python_command("echo", "grpcio"), _python_command("echo", "grpcio")),
+    ):
+        for label, size in ECHO_SIZES.items():
+            # A server for each size, because larger calls change how malloc serves smaller ones.
+            port = stack.enter_context(server(*server_command))["tcp"]
+            calls = round(ECHO_BYTES * scale / size)
+            command = (*client_command, port, str(calls), str(size))
+            yield Load(f"{label} echo, {name}", command, calls)
+
+
 # name of the figure → load
 RATES = {
     "rate.ours": "our client → our threads, tcp",
@@ -126,6 +146,10 @@ RATES = {
     "rate.grpcio": "grpcio → grpcio",
     "rate.ours-aio": "our asyncio client, 64 together → our asyncio",
     "rate.grpc-aio": "grpc.aio, 64 together → grpc.aio",
+    "rate.ours-100kb": "100 kB echo, our threads",
+    "rate.grpcio-100kb": "100 kB echo, grpcio",
+    "rate.ours-1mb": "1 MB echo, our threads",
+    "rate.grpcio-1mb": "1 MB echo, grpcio",
 }
 
 # name of the figure → our load, and the load to compare it with
@@ -139,6 +163,12 @@ RATIOS = {
         "our asyncio client, 64 together → our asyncio",
         "grpc.aio, 64 together → grpc.aio",
     ),
+    "c-udp": ("our client → our threads, udp", "C client → C, udp"),
+    "c-100kb": ("100 kB echo, our threads", "100 kB echo, C"),
+    "c-1mb": ("1 MB echo, our threads", "1 MB echo, C"),
+    "c-1mb-aio": ("1 MB echo, our asyncio", "1 MB echo, C"),
+    "grpcio-100kb": ("100 kB echo, our threads", "100 kB echo, grpcio"),
+    "grpcio-1mb": ("1 MB echo, our threads", "1 MB echo, grpcio"),
 }
 
 
@@ -147,7 +177,8 @@ def run(*, quick: bool) -> Section:
     with tempfile.TemporaryDirectory() as scratch, ExitStack() as stack:
         directory = Path(scratch)
         build(directory)
-        loads = _loads(directory, stack, 0.02 if quick else 1)
+        scale = 0.02 if quick else 1
+        loads = [*_loads(directory, stack, scale), *_echo_loads(directory, stack, scale)]
         rates: dict[str, list[float]] = {load.name: [] for load in loads}
         for _ in range(1 if quick else ROUNDS):
             for load in loads:
@@ -164,19 +195,24 @@ def run(*, quick: bool) -> Section:
 
 
 def build(directory: Path) -> None:
-    """Build `server` and `load` in `directory`. Needs rpcgen, gcc and libtirpc's headers."""
+    """Build the C servers and loads in `directory`. Needs rpcgen, gcc and libtirpc's headers."""
     require_programs("rpcgen", "gcc")
     for source in SERVER_SOURCES:
         shutil.copy(PROJECT / "tests" / "interop" / "c" / source, directory)
-    shutil.copy(Path(__file__).parent / "c" / "load.c", directory)
+    for source in ("c/load.c", "c/echo_load.c", "c/echo_service.c", "echo.x"):
+        shutil.copy(Path(__file__).parent / source, directory)
     shutil.copy(PROJECT / "interfaces" / "calc.x", directory)
 
     def run(*command: str) -> bytes:
         return subprocess.run(command, cwd=directory, check=True, stdout=subprocess.PIPE).stdout
 
-    run("rpcgen", "-C", "calc.x")
-    (directory / "calc_dispatch.c").write_bytes(run("rpcgen", "-m", "calc.x"))
+    for name in ("calc", "echo"):
+        run("rpcgen", "-C", f"{name}.x")
+        (directory / f"{name}_dispatch.c").write_bytes(run("rpcgen", "-m", f"{name}.x"))
     compiler = ("gcc", "-O2", "-I/usr/include/tirpc", "-I.")
     server = ("direct_server.c", "calc_services.c", "calc_service.c", "calc_dispatch.c")
     run(*compiler, *server, "calc_xdr.c", "-o", "server", "-ltirpc")
     run(*compiler, "load.c", "calc_clnt.c", "calc_xdr.c", "-o", "load", "-ltirpc")
+    echo_server = ("direct_server.c", "echo_service.c", "echo_dispatch.c")
+    run(*compiler, *echo_server, "echo_xdr.c", "-o", "echo_server", "-ltirpc")
+    run(*compiler, "echo_load.c", "echo_clnt.c", "echo_xdr.c", "-o", "echo_load", "-ltirpc")
