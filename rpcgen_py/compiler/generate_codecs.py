@@ -363,8 +363,7 @@ class ModuleDescription:
                 self.add_fields(names.types[name], names.fields(definition).values(), definition)
             case ir.Union(name=name, discriminant=kind, default=default):
                 arms = tuple(self._describe_arm(definition, arm) for arm in definition.arms)
-                first_arm, *_ = (*definition.arms, *filter(None, [default]))
-                discriminant, _ = names.arm_fields(definition, first_arm)
+                discriminant, _ = names.arm_fields(definition, definition.all_arms[0])
                 self._types[names.types[name]] = ir.Union(
                     names.types[name],
                     ir.Field(discriminant, self._describe_type(kind.type)),
@@ -425,8 +424,7 @@ def _text(value: object) -> str:
             return _INTEGERS[value]
         case ir.Struct():
             function, parts = "struct", [f'"{value.name}"', *map(_keyword, value.fields)]
-        case ir.Union(default=default):
-            arms = [*value.arms, *filter(None, [default])]
+        case ir.Union(all_arms=arms):
             function, parts = "union", [f'"{value.name}"', *map(_text, [value.discriminant, *arms])]
         case ir.Arm(field=field):
             parts = [str(case.value) for case in value.cases]

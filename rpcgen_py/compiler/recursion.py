@@ -149,8 +149,7 @@ def _is_finite(definition: ir.Definition, finite: set[_Key]) -> bool:
     match definition:
         case ir.Struct(fields=fields):
             return all(_is_finite_type(field.type, finite) for field in fields)
-        case ir.Union():
-            arms = [*definition.arms, *filter(None, [definition.default])]
+        case ir.Union(all_arms=arms):
             return not arms or any(
                 arm.field is None or _is_finite_type(arm.field.type, finite) for arm in arms
             )

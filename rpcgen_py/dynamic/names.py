@@ -228,8 +228,7 @@ def format_definition(definition: ir.Definition) -> str:
             )
         case ir.Struct(name=name, fields=fields):
             return _block(f"struct {name}", [_field(field) for field in fields])
-        case ir.Union(name=name, discriminant=discriminant):
-            arms = [*definition.arms, *([definition.default] if definition.default else [])]
+        case ir.Union(name=name, discriminant=discriminant, all_arms=arms):
             return _block(f"union {name} switch ({_field(discriminant)})", map(_arm, arms))
         case ir.Typedef(name=name, type=type_):
             return f"typedef {format_declaration(type_, name)};"
