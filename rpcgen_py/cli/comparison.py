@@ -154,7 +154,7 @@ class Comparison:
             self._compared.add((old, new))
             if old.name == new.name:
                 path = (new.module, new.name)
-        old, new = _resolve_typedefs(self._old, old), _resolve_typedefs(self._new, new)
+        old, new = self._old.follow_typedefs(old), self._new.follow_typedefs(new)
         match _encoding(self._old, old), _encoding(self._new, new):
             case ir.Struct(fields=old_fields), ir.Struct(fields=new_fields):
                 self._compare_fields(old_fields, new_fields, path)
@@ -348,13 +348,7 @@ def _arguments(declaration: QualifiedProcedure) -> list[ir.Field]:
 
 def _signature(unit: ir.Unit, declaration: QualifiedProcedure) -> tuple[ir.Type, ...]:
     types = (*(field.type for field in _arguments(declaration)), declaration.procedure.result)
-    return tuple(_resolve_typedefs(unit, type_) for type_ in types)
-
-
-def _resolve_typedefs(unit: ir.Unit, type_: ir.Type) -> ir.Type:
-    while isinstance(type_, ir.Ref) and isinstance(typedef := unit.lookup(type_), ir.Typedef):
-        type_ = typedef.type
-    return type_
+    return tuple(unit.follow_typedefs(type_) for type_ in types)
 
 
 def _encoding(unit: ir.Unit, type_: ir.Type) -> ir.Type | ir.Definition:
@@ -396,7 +390,7 @@ def _arm_names(union: ir.Union) -> dict[int | None, str]:
 
 def _discriminant_values(unit: ir.Unit, union: ir.Union) -> frozenset[int]:
     """Return the values that a union's discriminant can have, or none if it can be any integer."""
-    match _encoding(unit, _resolve_typedefs(unit, union.discriminant.type)):
+    match _encoding(unit, unit.follow_typedefs(union.discriminant.type)):
         case ir.Bool():
             return frozenset({0, 1})
         case ir.Enum(members=members, open=False):

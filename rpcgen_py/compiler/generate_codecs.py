@@ -395,7 +395,7 @@ class ModuleDescription:
         return ir.Arm(tuple(ir.Case(case.value) for case in arm.cases), field)
 
     def _describe_type(self, type_: ir.Type) -> ir.Type:
-        type_ = self._context.layout.follow_typedefs(type_)
+        type_ = self._context.unit.follow_typedefs(type_)
         match type_:
             case ir.FixedArray(element=element) | ir.Array(element=element):
                 return replace(type_, element=self._describe_type(element))
