@@ -10,7 +10,7 @@ from rpcgen_py.compiler.scope import ExternalName
 from rpcgen_py.compiler.symbols import ADVICE_TO_SCOPE, Symbol
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from rpcgen_py.compiler.constants import Constants
     from rpcgen_py.compiler.diagnostics import Report
@@ -50,45 +50,25 @@ class ResolvedModule:
             for definition in self.definitions
         ]
 
-    def to_module(self, imports: Iterable[str], absolute: str | None) -> ir.Module:
-        """Return the resolved module."""
-        return ir.Module(
-            name=self.source.name,
-            source=self.source.file.path.name,
-            definitions=tuple(self.definitions),
-            imports=tuple(imports),
-            pass_through=tuple(self.pass_through),
-            absolute=absolute,
-            doc=self.source.doc,
-        )
 
+class ModuleResolver:
+    """The translation of one module's definitions to their resolved form."""
 
-def resolve_module(
-    table: Table,
-    scope: Scope,
-    constants: Constants,
-    externals: Mapping[str, str],
-    report: Report,
-) -> ResolvedModule:
-    """Resolve all definitions of one module, and report errors."""
-    return _Resolver(table, scope, constants, report).run(externals)
-
-
-class _Resolver:
-    def __init__(self, table: Table, scope: Scope, constants: Constants, report: Report) -> None:
+    def __init__(self, table: Table, scope: Scope, constants: Constants) -> None:
         self.table = table
         self.constants = constants
-        self.report = report
-        self.types = _Types(table, scope, constants, report)
-        self.unions = _Unions(table, self.types, constants, report)
+        self.report = scope.report
+        self.types = _Types(table, scope, constants)
+        self.unions = _Unions(table, self.types, constants, scope.report)
 
     def run(self, externals: Mapping[str, str]) -> ResolvedModule:
+        """Resolve all definitions of one module, and report errors."""
         resolved = ResolvedModule(self.table)
         sort_keys: list[tuple[int, int]] = []
         duplicates = self._find_duplicates()
         # `outer` is the definition in the source that contains `node`, or `node` itself.
         for node, outer in self.table.lifted:
-            definition = None if node in duplicates else self.resolve_definition(node)
+            definition = None if node in duplicates else self._resolve_definition(node)
             if definition is not None:
                 resolved.definitions.append(definition)
                 resolved.positions[definition.name] = node.position
@@ -103,23 +83,23 @@ class _Resolver:
         resolved.uses = list(self.types.used.values())
         return resolved
 
-    def resolve_definition(self, node: ast.Definition) -> ir.Definition | None:
+    def _resolve_definition(self, node: ast.Definition) -> ir.Definition | None:
         """Resolve one definition. Returns None if it has no resolved form."""
         name = self.table.ir_names[node]
         match node:
             case ast.Const():
-                return self.resolve_const(node, name)
+                return self._resolve_const(node, name)
             case ast.Enum():
-                return self.resolve_enum(node, name)
+                return self._resolve_enum(node, name)
             case ast.Struct():
-                return self.resolve_struct(node, name)
+                return self._resolve_struct(node, name)
             case ast.Union():
                 return self.unions.resolve_union(node, name)
             case ast.Typedef():
                 type_ = self.types.declared_type(node.declaration, node.namespace)
                 return None if type_ is None else ir.Typedef(name, type_, doc=node.doc)
             case ast.Program():
-                return self.resolve_program(node, name)
+                return self._resolve_program(node, name)
 
     # ------------------------------------------------------------------ constants and types
 
@@ -128,7 +108,7 @@ class _Resolver:
         symbol = self.table.symbols.get((*node.namespace, name))
         return symbol if symbol is not None and symbol.node is node else None
 
-    def resolve_const(self, node: ast.Const, name: str) -> ir.Const | None:
+    def _resolve_const(self, node: ast.Const, name: str) -> ir.Const | None:
         symbol = self._symbol(node, node.name)
         if symbol is None:
             return None
@@ -137,7 +117,7 @@ class _Resolver:
         )
         return None if value is None else ir.Const(name, value, node.doc)
 
-    def resolve_enum(self, node: ast.Enum, name: str) -> ir.Enum:
+    def _resolve_enum(self, node: ast.Enum, name: str) -> ir.Enum:
         members: list[ir.EnumMember] = []
         for member, symbol in zip(node.members, self.table.members[node], strict=True):
             value = self.constants.evaluate_symbol(symbol)
@@ -183,7 +163,7 @@ class _Resolver:
                 )
                 self.report.add(second.position, message)
 
-    def resolve_struct(self, node: ast.Struct, name: str) -> ir.Struct | None:
+    def _resolve_struct(self, node: ast.Struct, name: str) -> ir.Struct | None:
         fields: list[ir.Field] = []
         lines: dict[str, int] = {}
         for field in node.fields:
@@ -200,17 +180,17 @@ class _Resolver:
 
     # ------------------------------------------------------------------ programs, RFC 5531 §12.3
 
-    def resolve_program(self, node: ast.Program, name: str) -> ir.Program | None:
+    def _resolve_program(self, node: ast.Program, name: str) -> ir.Program | None:
         number = self.types.evaluate_number(node.number, node.namespace)
         versions = tuple(
             ir.Version(
-                version.name, value, self.resolve_procedures(version, node.namespace), version.doc
+                version.name, value, self._resolve_procedures(version, node.namespace), version.doc
             )
             for version, value in self._resolve_numbers("version", node.versions, node.namespace)
         )
         return None if number is None else ir.Program(name, number, versions, node.doc)
 
-    def resolve_procedures(
+    def _resolve_procedures(
         self, version: ast.Version, namespace: tuple[str, ...]
     ) -> tuple[ir.Procedure, ...]:
         procedures: list[ir.Procedure] = []
@@ -277,11 +257,11 @@ _WORD_MAX: Final = (1 << 32) - 1
 class _Types:
     """The resolver of one module's declarations. It records the modules that they refer to."""
 
-    def __init__(self, table: Table, scope: Scope, constants: Constants, report: Report) -> None:
+    def __init__(self, table: Table, scope: Scope, constants: Constants) -> None:
         self._table = table
         self._scope = scope
         self._constants = constants
-        self._report = report
+        self._report = scope.report
         self.used: dict[int, Table] = {}
         self.externals: dict[str, ast.Name] = {}
 
