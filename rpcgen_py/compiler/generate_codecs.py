@@ -9,7 +9,7 @@ which other codecs call. The nodes of linked lists have `_write_T_list` and `_re
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Final
 
@@ -69,8 +69,6 @@ class CodecsGenerator:
                         renamed_types.append((definition.name, type_))
                     else:
                         self._write_type(definition.name, type_)
-                case _:
-                    pass
         self._write_renamed_types(renamed_types)
 
     def _write_renamed_types(self, pending: list[tuple[str, ir.Ref]]) -> None:
@@ -216,29 +214,24 @@ class PrivateCodecsGenerator:
 
     # ------------------------------------------------------------------ function headers
 
-    @contextmanager
-    def _encoder(self, definition: Composite, annotation: str, suffix: str = "") -> Iterator[str]:
+    def _encoder(
+        self, definition: Composite, annotation: str, suffix: str = ""
+    ) -> AbstractContextManager[str]:
         """Write an encoder that appends to `out`, around the body that the `with` block writes.
 
         Yields the expression for the remaining nesting depth.
         """
         function = self._context.private_name("_write", definition, suffix)
-        with self._function(
-            function, f"value: {annotation}, out: list[bytes], limit: int", "None", definition
-        ) as depth:
-            yield depth
+        parameters = f"value: {annotation}, out: list[bytes], limit: int"
+        return self._function(function, parameters, "None", definition)
 
-    @contextmanager
-    def _decoder(self, definition: Composite, annotation: str, suffix: str = "") -> Iterator[str]:
+    def _decoder(
+        self, definition: Composite, annotation: str, suffix: str = ""
+    ) -> AbstractContextManager[str]:
         """Write a decoder that reads `data` from the offset `at`. It yields like `_encoder`."""
         function = self._context.private_name("_read", definition, suffix)
-        with self._function(
-            function,
-            "data: bytes, at: int, end: int, limit: int",
-            f"tuple[{annotation}, int]",
-            definition,
-        ) as depth:
-            yield depth
+        parameters = "data: bytes, at: int, end: int, limit: int"
+        return self._function(function, parameters, f"tuple[{annotation}, int]", definition)
 
     @contextmanager
     def _function(
@@ -397,10 +390,8 @@ class ModuleDescription:
     def _describe_type(self, type_: ir.Type) -> ir.Type:
         type_ = self._context.unit.follow_typedefs(type_)
         match type_:
-            case ir.FixedArray(element=element) | ir.Array(element=element):
-                return replace(type_, element=self._describe_type(element))
-            case ir.Optional(element=element):
-                return ir.Optional(self._describe_type(element))
+            case ir.FixedArray() | ir.Array() | ir.Optional():
+                return replace(type_, element=self._describe_type(type_.element))
             case ir.Ref(module=module, name=name):
                 if isinstance(self._context.unit.lookup(type_), ir.External):
                     return type_
