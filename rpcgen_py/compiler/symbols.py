@@ -306,7 +306,7 @@ class _Lifter:
             case ast.Typedef():
                 self._lift_typedef(outer)
             case ast.Struct() | ast.Union() | ast.Enum():
-                self._lifted.append(self._lift_from_body(outer, outer.name))
+                self._lifted.append(self._lift_from_body(outer))
             case ast.Program():
                 self._lifted.append(self._lift_program(outer))
             case ast.Const():
@@ -328,7 +328,7 @@ class _Lifter:
                     namespace=self._namespace,
                     doc=typedef.doc,
                 )
-                self._lifted.append(self._lift_from_body(named_type, typedef.name))
+                self._lifted.append(self._lift_from_body(named_type))
                 return
             declaration = self._lift_from_declaration(
                 declaration, f"{typedef.name}_element", typedef.doc
@@ -354,31 +354,23 @@ class _Lifter:
         return replace(program, versions=tuple(versions))
 
     def _lift_from_body(
-        self, body: ast.Enum | ast.Struct | ast.Union, name: str
+        self, body: ast.Enum | ast.Struct | ast.Union
     ) -> ast.Enum | ast.Struct | ast.Union:
         """Return `body` with references in place of nested bodies."""
         if isinstance(body, ast.Struct):
-            fields = tuple(
-                self._lift_from_declaration(field, f"{name}_{field.name}", field.doc)
-                for field in body.fields
-            )
+            fields = tuple(self._lift_from_field(field, body) for field in body.fields)
             return replace(body, fields=fields)
         if isinstance(body, ast.Union):
-            discriminant = body.discriminant
             arms = tuple(
-                replace(
-                    arm,
-                    declaration=self._lift_from_declaration(
-                        arm.declaration, f"{name}_{arm.declaration.name}", arm.declaration.doc
-                    ),
-                )
+                replace(arm, declaration=self._lift_from_field(arm.declaration, body))
                 for arm in body.arms
             )
-            discriminant = self._lift_from_declaration(
-                discriminant, f"{name}_{discriminant.name}", ""
-            )
+            discriminant = self._lift_from_field(body.discriminant, body)
             return replace(body, discriminant=discriminant, arms=arms)
         return body
+
+    def _lift_from_field(self, field: ast.Declaration, outer: ast.Definition) -> ast.Declaration:
+        return self._lift_from_declaration(field, f"{outer.name}_{field.name}", field.doc)
 
     def _lift_from_declaration(
         self, declaration: ast.Declaration, name: str, doc: str
@@ -394,7 +386,7 @@ class _Lifter:
             name = self._unique_name(name)
             body = replace(body, name=name, position=declaration.position, doc=doc)
         body = replace(body, namespace=self._namespace)
-        self._lifted.append(self._lift_from_body(body, body.name))
+        self._lifted.append(self._lift_from_body(body))
         return replace(declaration, specifier=ast.Name((body.name,), body.position))
 
     def _unique_name(self, base_name: str) -> str:
