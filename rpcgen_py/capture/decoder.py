@@ -308,12 +308,10 @@ class MessageDecoder:
             self._pending_bytes -= len(call.recorded.data)
         return call
 
-    def pop_pending(self, flow: TrafficFlow | None = None) -> list[DecodedCall]:
-        """Remove and return the unanswered calls of one connection, or of all if `flow` is None."""
-        flows = (flow, flow.reverse()) if flow else ()
-        keys = [
-            (call_flow, xid) for call_flow, xid in self._pending if not flows or call_flow in flows
-        ]
+    def pop_pending(self, flow: TrafficFlow) -> list[DecodedCall]:
+        """Remove and return the unanswered calls of one connection."""
+        flows = (flow, flow.reverse())
+        keys = [(call_flow, xid) for call_flow, xid in self._pending if call_flow in flows]
         return [call for key in keys if (call := self._remove_pending(key)) is not None]
 
     def _decode_reply(

@@ -104,15 +104,13 @@ class Forwarder:
         self._recorder = recorder
         self._proxies: list[StreamProxy | DatagramProxy] = []
 
-    def start(
-        self, listen_addresses: Sequence[Address], targets: Sequence[Address]
-    ) -> list[Address]:
-        """Listen at each address, and forward to the target with the same index.
+    def start(self, routes: Sequence[tuple[Address, Address]]) -> list[Address]:
+        """Listen at the first address of each route, and forward to the second.
 
         Returns the addresses with their actual ports. Raises OSError and `ConnectError`.
         """
         actual_addresses = []
-        for address, target in zip(listen_addresses, targets, strict=True):
+        for address, target in routes:
             class_ = DatagramProxy if target.transport == "udp" else StreamProxy
             proxy = class_(target, self._recorder)
             self._proxies.append(proxy)
