@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from rpcgen_py.compiler.emitter import constant_name
 from rpcgen_py.compiler.module_context import LOCAL_RESERVED, NameAllocator, local_name
 
 if TYPE_CHECKING:
@@ -59,3 +60,8 @@ class BodyWriter:
 
     def _depth_argument(self, target: ir.Struct | ir.Union) -> str:
         return f", {self._depth}" if self._layout.has_depth_limit(target) else ""
+
+    def _struct_method(self, method: str, code: str, prefix: str) -> str:
+        """Return the module's constant for a method of the `Struct` with the format `code`."""
+        value = f'struct.Struct(">{code}").{method}'
+        return self._context.add_constant(constant_name(prefix, code), value)
