@@ -49,6 +49,12 @@ class PickledWithData(PickledByName):
         """Stop using the object. Subclasses implement this."""
         raise NotImplementedError
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
     def _check_unpickled(self) -> None:
         if self._shared.is_new:
             self._shared.persist(is_persistent=False)  # or the next attempt would find it empty
