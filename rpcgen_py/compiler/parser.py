@@ -241,7 +241,7 @@ MAX_NESTING: Final = 40
 
 _UNSIGNED: Final = {"int": 32, "hyper": 64, "long": 32, "short": 16, "char": 8}
 
-_WORDS: Final[dict[str, ir.Type]] = {
+TYPE_KEYWORDS: Final[dict[str, ir.Type]] = {
     "int": ir.Integer(32, signed=True),
     "hyper": ir.Integer(64, signed=True),
     "long": ir.Integer(32, signed=True),
@@ -387,12 +387,12 @@ class TypeParser:
                 return ast.Bytes(word, token.position)
             if token.text == "unsigned":
                 return self._unsigned_type()
-            if token.text in _WORDS:
+            if token.text in TYPE_KEYWORDS:
                 self.cursor.advance()
                 if token.text in {"hyper", "long", "short"}:
                     self._accept_int()
                 return ast.BuiltinType(
-                    _WORDS[token.text], token.position, is_long=token.text == "long"
+                    TYPE_KEYWORDS[token.text], token.position, is_long=token.text == "long"
                 )
         return parse_name(self.cursor, expected)
 
