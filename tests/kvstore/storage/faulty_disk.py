@@ -125,7 +125,11 @@ class FaultyDisk:
         self._durable_directories = {Path("/")}
 
     def copy(self) -> FaultyDisk:
-        return copy.deepcopy(self)
+        # `deepcopy` would spend most of its time on the immutable paths and the generator's state.
+        paths = (*self._names, *self._durable_names, *self._directories, *self._durable_directories)
+        copies: dict[int, object] = {id(path): path for path in paths}
+        copies[id(self.random)] = copy.copy(self.random)
+        return copy.deepcopy(self, copies)
 
     # Events between one process and the next.
 
