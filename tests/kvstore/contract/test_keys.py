@@ -163,13 +163,12 @@ def test_namespaces_are_separate(nodes: Nodes, name: str) -> None:
             assert [item.value for item in reply.result.ok.items] == [b"in " + namespace]
 
 
-@pytest.mark.parametrize(
-    "tenants", [3, pytest.param(120, marks=pytest.mark.slow)], ids=["few", "more than a page"]
-)
 def test_export_has_keys_of_all_namespaces(
-    nodes: Nodes, name: str, tmp_path: Path, tenants: int, request: pytest.FixtureRequest
+    nodes: Nodes, name: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     writer, reader, connect = nodes
+    # A page has 100 namespaces with etcd, 4 in the in-memory cluster, and 1,000 on our own nodes.
+    tenants = 120 if "etcd" in request.node.callspec.id else 3
     namespaces = [*NAMESPACES, b"/", b"with", *(b"tenant %d" % number for number in range(tenants))]
     stores = {}
     for namespace in namespaces:
