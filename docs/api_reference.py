@@ -21,7 +21,17 @@ from sphinx.addnodes import pending_xref
 from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.docutils import SphinxDirective
 
+from rpcgen_py import AsyncServer, Server, connect
+from rpcgen_py.runtime.serving import AsyncServeOptions, ServeOptions
+from rpcgen_py.runtime.transport.client_options import ClientOptions
+
 PACKAGES = ("kvstore", "rpcgen_py", "ipc_suite")
+
+FORWARDED_OPTIONS = {
+    "AsyncServeOptions": (AsyncServeOptions, AsyncServer),
+    "ClientOptions": (ClientOptions, connect),
+    "ServeOptions": (ServeOptions, Server),
+}
 
 
 class Markdown(SphinxDirective):
@@ -55,10 +65,23 @@ def _convert_docstring(*arguments: Any) -> None:
         lines[:] = [] if is_filler else _mark_as_markdown(lines)
 
 
-def _show_mode_in_octal(*arguments: Any) -> tuple[str, str] | None:
+def _list_options(match: re.Match[str]) -> str:
+    """Return the parameters behind `**options`, as their receiver declares them."""
+    options, receiver = FORWARDED_OPTIONS[match[1]]
+    return ", ".join(
+        f"{name}: {parameter.annotation} = {parameter.default!r}"
+        for name, parameter in inspect.signature(receiver).parameters.items()
+        if name in options.__annotations__
+    )
+
+
+def _improve_signature(*arguments: Any) -> tuple[str, str] | None:
+    """List forwarded options, and show file modes in octal."""
     *_, signature, result = arguments
     if not signature:
         return None
+    names = "|".join(FORWARDED_OPTIONS)
+    signature = re.sub(rf"\*\*options: \S*Unpack\[\S*?({names})\]", _list_options, signature)
     return re.sub(r"(?<=\bmode: int = )\d+", lambda mode: oct(int(mode[0])), signature), result
 
 
@@ -145,4 +168,4 @@ def setup(app: Any) -> None:
     app.add_directive("markdown", Markdown)
     app.connect("builder-inited", _write_pages)
     app.connect("autodoc-process-docstring", _convert_docstring)
-    app.connect("autodoc-process-signature", _show_mode_in_octal)
+    app.connect("autodoc-process-signature", _improve_signature)

@@ -31,11 +31,16 @@ if TYPE_CHECKING:
 S = TypeVar("S", Server, AsyncServer)
 
 
-class ServeOptions(ServerOptions, total=False):
-    """The arguments that `serve` passes to its server. Only `Server` has `max_workers`."""
+class AsyncServeOptions(ServerOptions, total=False):
+    """The arguments that `serve_async` passes to its server."""
 
     max_connections: int
     max_queued: int
+
+
+class ServeOptions(AsyncServeOptions, total=False):
+    """The arguments that `serve` passes to its server. `max_workers` needs blocking handlers."""
+
     max_workers: int
 
 
@@ -78,9 +83,8 @@ def serve(
     if any(isinstance(handler, GeneratedAsyncServer) for handler in handlers):
         if _is_loop_running():
             raise RuntimeError("serve: an event loop is running; use `await serve_async(...)`")
-        asyncio.run(
-            serve_async(*handlers, host=host, port=port, register=register, grace=grace, **options)
-        )
+        arguments: dict[str, Any] = dict(options, register=register, grace=grace)
+        asyncio.run(serve_async(*handlers, host=host, port=port, **arguments))
         return
     server, stopped = _create_server(Server, handlers, options), SignalSafeEvent()
     with _on_stop_signal(stopped.set), ExitStack() as stack:
@@ -97,7 +101,7 @@ async def serve_async(
     port: int | None = None,
     register: bool = True,
     grace: float = 5.0,
-    **options: Unpack[ServeOptions],
+    **options: Unpack[AsyncServeOptions],
 ) -> None:
     """Serve asyncio handlers in the running event loop, until Ctrl-C, SIGTERM or cancellation.
 
@@ -160,7 +164,7 @@ def _create_server(server_class: type[S], handlers: Sequence[Handler], options: 
     return server
 
 
-def _addresses(host: str, port: int | None, options: ServeOptions) -> Sequence[Address | str]:
+def _addresses(host: str, port: int | None, options: ServerOptions) -> Sequence[Address | str]:
     """Return the addresses to listen on. Raises TypeError and ValueError."""
     if port is None and str(host).startswith(("systemd:", "fd:")):
         return [host]
