@@ -152,8 +152,8 @@ def probe_registered(host: str, timeout: float) -> list[Probe]:
     probes: dict[tuple[int, Address], Probe] = {}
     for service in list_services(host, timeout=timeout):
         with suppress(RpcError):
-            address, address_on_host = addresses_on(host, service)
-            new_probe = Probe(service.program, address, host=address_on_host.host)
+            address, ip = addresses_on(host, service)
+            new_probe = Probe(service.program, address, host=ip)
             probe = probes.setdefault((service.program, address), new_probe)
             probe.versions.append(service.version)
             probe.owner = service.owner

@@ -94,10 +94,10 @@ def _dump(address: Address, versions: tuple[int, ...], timeout: float) -> list[S
         return sorted(rpcbind.dump(), key=lambda service: (service.program, service.version))
 
 
-def addresses_on(host: str, service: Service) -> tuple[Address, Address]:
-    """Return the registered address of a service, and the address of the same port on `host`.
+def addresses_on(host: str, service: Service) -> tuple[Address, str]:
+    """Return the registered address of a service, and the IP address of `host`.
 
-    `host` can also be the address of its rpcbind. The two results differ if the server has
+    `host` can also be the address of its rpcbind. The two hosts differ if the server has
     registered only one of its addresses, which other hosts may not be able to reach. Raises
     ConnectError if this client cannot use the transport, and BadReplyError for an invalid address.
     """
@@ -105,14 +105,12 @@ def addresses_on(host: str, service: Service) -> tuple[Address, Address]:
     if service.netid == "local":
         if not is_this_host(host):
             raise ConnectError("Unix sockets can only be reached on their own host")
-        path = parse_registered_address(service.address, "local", host)
-        return path, path
+        return parse_registered_address(service.address, "local", host), ""
     if service.netid not in NETIDS:
         raise ConnectError(f"this client does not have the transport {service.netid}")
     family = socket.AF_INET6 if service.netid.endswith("6") else socket.AF_INET
     for host_family, host_address in resolve(Address("tcp", host, RPCBIND_PORT)):
         if host_family == family:
             ip = host_of(host_address)
-            address = parse_registered_address(service.address, service.netid, ip)
-            return address, address.with_endpoint(ip, address.port)
+            return parse_registered_address(service.address, service.netid, ip), ip
     raise ConnectError(f"{host} has no address for {service.netid}")
