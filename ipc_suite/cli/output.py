@@ -7,16 +7,8 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any
 
-from rpcgen_py.cmdline import add_option
-
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import Iterable, Mapping
-
-
-def add_name_option(parser: argparse.ArgumentParser, default: str, description: str) -> None:
-    """Add the `--name` option, which identifies a shared object."""
-    add_option(parser, "--name=NAME", description, default=default)
 
 
 def print_error(command: str, problem: object, *, exit_code: int) -> int:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from ipc_suite import processes
 from ipc_suite.channels.asynchronous import receive_async
 from ipc_suite.channels.transports import listen
-from ipc_suite.cli.output import add_name_option, print_error, write_checks
+from ipc_suite.cli.output import print_error, write_checks
 from ipc_suite.errors import IpcError
 from ipc_suite.processes import CANNOT_RUN, CommandPipe, set_parent_death_signal, shell_exit_code
 from ipc_suite.supervisor import RestartPolicy, Supervisor
@@ -158,7 +158,7 @@ def configure_dispatcher(parser: OneLineErrorParser) -> None:
         f"{_MAX_ATTEMPTS} times in all."
     )
     parser.examples = ("ipc_suite dispatcher", "ipc_suite dispatcher --workers=4")
-    add_name_option(parser, "jobs", "name of the queue")
+    add_option(parser, "--name=NAME", "name of the queue", default="jobs")
     add_option(parser, "--workers=N", "number of jobs to run at once", count, 1)
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ipc_suite.barrier import Barrier
 from ipc_suite.cli.child_processes import run_processes, unique_name
-from ipc_suite.cli.output import add_name_option, print_error, write_checks, write_json
+from ipc_suite.cli.output import print_error, write_checks, write_json
 from ipc_suite.errors import ClosedError, IpcError, IpcTimeout, ObjectNotFoundError
 from ipc_suite.fair_locks import FairSemaphore, ReadWriteLock
 from ipc_suite.mutex import Condition
@@ -55,7 +55,7 @@ def configure_pool(parser: OneLineErrorParser) -> None:
         "ipc_suite worker 1",
     )
     add_option(parser, "--max-connections=N", "number of connections", count_up_to(10_000), 5)
-    add_name_option(parser, "default", "name of the pool")
+    add_option(parser, "--name=NAME", "name of the pool", default="default")
     add_output_format(parser)
 
 
@@ -98,7 +98,7 @@ def configure_worker(parser: OneLineErrorParser) -> None:
     )
     add_option(parser, "--hold=TIME", "how long to hold the connection", seconds, "1s")
     add_option(parser, "--timeout=TIME", "maximum time to wait for a connection", seconds, "30s")
-    add_name_option(parser, "default", "name of the pool")
+    add_option(parser, "--name=NAME", "name of the pool", default="default")
     add_output_format(parser)
 
 

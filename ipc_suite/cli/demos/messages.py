@@ -14,7 +14,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from ipc_suite.channels.transports import connect, listen
-from ipc_suite.cli.output import add_name_option, print_error, write_json
+from ipc_suite.cli.output import print_error, write_json
 from ipc_suite.errors import (
     ClosedError,
     DataTooLargeError,
@@ -137,7 +137,9 @@ def configure_sysv_server(parser: OneLineErrorParser) -> None:
         "share one System V queue. The type of a message is the receiver's process id."
     )
     parser.examples = ("ipc_suite sysv-server",)
-    add_name_option(parser, _ECHO_NAME, "name that the server and its clients share")
+    add_option(
+        parser, "--name=NAME", "name that the server and its clients share", default=_ECHO_NAME
+    )
 
 
 def run_sysv_server(options: argparse.Namespace) -> int:
@@ -168,7 +170,9 @@ def configure_sysv_client(parser: OneLineErrorParser) -> None:
         3: "no server, or no reply",
     }
     parser.add_argument("message", metavar="MESSAGE")
-    add_name_option(parser, _ECHO_NAME, "name that the server and its clients share")
+    add_option(
+        parser, "--name=NAME", "name that the server and its clients share", default=_ECHO_NAME
+    )
     add_option(parser, "--timeout=TIME", "maximum time to wait for the reply", seconds, "5s")
     add_output_format(parser)
 
@@ -216,7 +220,7 @@ def configure_submit(parser: OneLineErrorParser) -> None:
         parser, "--timeout=TIME", "maximum time to wait while the queue is full", seconds, "10s"
     )
     add_option(parser, "--wait", "wait until the job finishes, and exit with its exit code")
-    add_name_option(parser, "jobs", "name of the queue")
+    add_option(parser, "--name=NAME", "name of the queue", default="jobs")
 
 
 def run_submit(options: argparse.Namespace) -> int:
