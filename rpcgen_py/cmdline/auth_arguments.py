@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from rpcgen_py.cmdline.argument_parser import add_option
+
 if TYPE_CHECKING:
     import argparse
 
@@ -19,20 +21,20 @@ def add_credentials(parser: argparse.ArgumentParser) -> None:
         "krb5i: also protect the data's integrity; krb5p: also encrypt it; dh: your netname by "
         "AUTH_DH, which is weak (default: sys with --uid, --gid or --gids, otherwise none)",
     )
-    parser.add_argument(
-        "--service",
-        metavar="NAME@HOST",
-        help="the server's Kerberos service, such as nfs@files.example.com (default: the name of "
+    add_option(
+        parser,
+        "--service=NAME@HOST",
+        "the server's Kerberos service, such as nfs@files.example.com (default: the name of "
         "the .x file or program, on HOST). For --auth=dh, its netname, such as "
         "unix.files@example.com",
     )
     parser.add_argument("--uid", type=int, help="user id to send with AUTH_SYS (default: yours)")
     parser.add_argument("--gid", type=int, help="group id to send with AUTH_SYS (default: yours)")
-    parser.add_argument(
-        "--gids",
-        type=_numbers,
-        metavar="GID,...",
-        help="supplementary group ids (default: yours, or none with --uid or --gid)",
+    add_option(
+        parser,
+        "--gids=GID,...",
+        "supplementary group ids (default: yours, or none with --uid or --gid)",
+        _numbers,
     )
 
 
