@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
     from contextvars import Context
 
+    from rpcgen_py.runtime.context import Peer
     from rpcgen_py.runtime.duplicate_request_cache import Key
     from rpcgen_py.runtime.server_call import ServerConnection
 
@@ -89,20 +90,12 @@ class HookedServerCore(ServerCore):
         if result is not None and end - offset >= _HEADER_SIZE:
             error = _error_in(result)
             if error is not None:
-                self._report(data, offset, end, connection, result, error)
+                self._report(memoryview(data)[offset:end], connection.peer, result, error)
         return result
 
-    def _report(
-        self,
-        data: bytes,
-        offset: int,
-        end: int,
-        connection: ServerConnection,
-        reply: bytes,
-        error: RpcError,
-    ) -> None:
+    def _report(self, call: memoryview, peer: Peer, reply: bytes, error: RpcError) -> None:
         """Run the hooks for a call that was rejected."""
-        program, version, number = numbers = _unpack_numbers(data, offset + _NUMBERS_OFFSET)
+        program, version, number = numbers = _unpack_numbers(call, _NUMBERS_OFFSET)
         route = self._routes.get(numbers)
         if route is None:
             # `null_procedure` has an unbounded cache, so do not pass it numbers from a client.
@@ -111,10 +104,8 @@ class HookedServerCore(ServerCore):
             )
         else:
             procedure = route.procedure
-        xid = int.from_bytes(data[offset : offset + 4])
-        details = CallDetails(
-            "server", procedure, connection.peer, xid=xid, request_size=end - offset
-        )
+        xid = int.from_bytes(call[:4])
+        details = CallDetails("server", procedure, peer, xid=xid, request_size=len(call))
         details.reply_size = len(reply) - MARK_SIZE
         observation = Observation(details)
         with suppress(RpcError):  # the call is rejected anyway
