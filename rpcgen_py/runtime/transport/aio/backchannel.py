@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from rpcgen_py.runtime.record_marking import RecordError
 from rpcgen_py.runtime.server_core import Call, ServerConnection, ServerCore
-from rpcgen_py.runtime.transport.aio.handlers import DEFERRED, HandlerRunner
+from rpcgen_py.runtime.transport.aio.handlers import HandlerRunner
 from rpcgen_py.runtime.transport.backchannel import SMALL_CALLS, BackchannelBase
 from rpcgen_py.runtime.transport.connection import (
     AsyncConnection,
@@ -96,14 +96,9 @@ class AsyncCallbacks:
         self._runner.new_context().run(self._serve, record)
 
     def _serve(self, record: bytes) -> None:
-        call_or_reply = self._runner.core.accept(record, 0, len(record), self._connection)
-        if isinstance(call_or_reply, Call):
-            reply = self._runner.run(call_or_reply, self._send_reply)
-            if reply is DEFERRED:
-                return
-        else:
-            reply = call_or_reply if isinstance(call_or_reply, bytes) else None
-        if reply is not None:
+        call = self._runner.core.accept(record, 0, len(record), self._connection)
+        reply = self._runner.run(call, self._send_reply) if isinstance(call, Call) else call
+        if isinstance(reply, bytes):  # otherwise there is none, or it comes later
             self._send(reply)
 
     def _send_reply(self, call: Call, reply: bytes | None) -> None:

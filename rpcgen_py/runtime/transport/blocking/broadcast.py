@@ -107,17 +107,14 @@ def broadcast(
 
 def _send(sock: socket.socket, datagram: memoryview, targets: list[SocketAddress]) -> None:
     """Send to every network that can be reached. Raises ConnectError if there is none."""
-    last_error: OSError | None = None
-    is_sent = False
+    errors: list[OSError] = []
     for target in targets:
         try:
             sock.sendto(datagram, target)
         except OSError as error:
-            last_error = error
-        else:
-            is_sent = True
-    if not is_sent:
-        raise ConnectError(f"cannot broadcast: {last_error}") from last_error
+            errors.append(error)
+    if len(errors) == len(targets):
+        raise ConnectError(f"cannot broadcast: {errors[-1]}") from errors[-1]
 
 
 def _broadcast_addresses(port: int) -> list[AddrInfo]:
