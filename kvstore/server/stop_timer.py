@@ -23,7 +23,7 @@ STOP_TIMED_OUT: Final = 1
 """Exit code of a node that did not stop in time."""
 
 
-class StopTimer:
+class StopTimer(threading.Timer):
     """Terminates the process `STOP_LIMIT` seconds after `start`, unless `cancel` is called.
 
     It has a thread of its own, because the event loop may hang, too.
@@ -31,17 +31,13 @@ class StopTimer:
 
     def __init__(self, log_handler: BackgroundLogHandler) -> None:
         self._log_handler = log_handler
-        self._timer = threading.Timer(STOP_LIMIT, self._end_process)
-        self._timer.daemon = True
+        super().__init__(STOP_LIMIT, self._end_process)
+        self.daemon = True
 
     def start(self) -> None:
         """Start the timer unless it has already started. Call this from the main thread."""
-        if self._timer.ident is None:
-            self._timer.start()
-
-    def cancel(self) -> None:
-        """Cancel the timer."""
-        self._timer.cancel()
+        if self.ident is None:
+            super().start()
 
     def _end_process(self) -> None:
         log.error(
