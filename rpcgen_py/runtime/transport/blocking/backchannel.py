@@ -133,12 +133,7 @@ class Callbacks:
                 self._has_worker = True
                 threading.Thread(target=self._run_queued, name="rpc-callbacks", daemon=True).start()
 
-    def watch(
-        self,
-        read: Callable[[], bool],
-        on_end: Callable[[], None],
-        interval: float = _CHECK_INTERVAL,
-    ) -> None:
+    def watch(self, read: Callable[[], bool], on_end: Callable[[], None], interval: float) -> None:
         """Call `read` for new data, and every `interval` seconds, until it returns False.
 
         Then call `on_end`.
