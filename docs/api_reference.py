@@ -61,7 +61,7 @@ def _mark_as_markdown(lines: list[str]) -> list[str]:
 def _convert_docstring(*arguments: Any) -> None:
     lines = arguments[-1]
     if any(lines):
-        is_filler = lines[0].startswith("Alias for field number")  # a field of a named tuple
+        is_filler = lines[0].startswith(("Alias for field", "Create new instance"))  # named tuples
         lines[:] = [] if is_filler else _mark_as_markdown(lines)
 
 
