@@ -10,7 +10,6 @@ from asyncio import CancelledError
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from inspect import iscoroutinefunction
 from struct import Struct
 from time import monotonic
 from types import CoroutineType
@@ -20,7 +19,7 @@ from msgspec.structs import replace
 
 from rpcgen_py.runtime.duplicate_request_cache import RUN, DuplicateRequestCache, call_key
 from rpcgen_py.runtime.errors import RpcError
-from rpcgen_py.runtime.hooks import UNKNOWN, CallDetails, Hook, Observation
+from rpcgen_py.runtime.hooks import UNKNOWN, CallDetails, Hook, Observation, check_hook
 from rpcgen_py.runtime.message import read_reply
 from rpcgen_py.runtime.precomputed_headers import MARK_SIZE, PLAIN_SUCCESS
 from rpcgen_py.runtime.program import null_procedure
@@ -49,10 +48,7 @@ class HookedServerCore(ServerCore):
 
     def __init__(self, hooks: Iterable[Hook], **options: Any) -> None:
         super().__init__(**options)
-        self._hooks = tuple(hooks)
-        for hook in self._hooks:
-            if not isinstance(hook, Hook) or iscoroutinefunction(hook.before):
-                raise TypeError(f"hooks: pass Hook instances without async methods, not {hook!r}")
+        self._hooks = tuple(map(check_hook, hooks))
 
     def accept(
         self,

@@ -7,6 +7,7 @@ only if hooks are used.
 from __future__ import annotations
 
 from contextvars import ContextVar, copy_context
+from inspect import iscoroutinefunction
 from threading import current_thread, main_thread
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -67,6 +68,13 @@ class Hook:
         On a client, `error` is what the call raises. On a server, it is what the handler raised, or
         the `RpcError` that the client gets for a call that reached no handler.
         """
+
+
+def check_hook(hook: object) -> Hook:
+    """Return `hook`. Raises TypeError if its methods would never run."""
+    if not isinstance(hook, Hook) or iscoroutinefunction(hook.before):
+        raise TypeError(f"hooks: pass Hook instances without async methods, not {hook!r}")
+    return hook
 
 
 class CallDetails:

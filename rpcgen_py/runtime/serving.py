@@ -3,32 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
-import threading
+import logging
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from inspect import signature
 from math import inf
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack
 
 from rpcgen_py.runtime.address import Address, parse_host
 from rpcgen_py.runtime.cleanup import run_cleanup
+from rpcgen_py.runtime.errors import RpcError
 from rpcgen_py.runtime.program import GeneratedAsyncServer, GeneratedServer
 from rpcgen_py.runtime.rpcbind.registration import Registration
 from rpcgen_py.runtime.server_core import require_blocking
+from rpcgen_py.runtime.stop_signals import on_stop_signal
 from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from rpcgen_py.runtime.transport.blocking.server import Server
+from rpcgen_py.runtime.transport.client_options import check_seconds
 from rpcgen_py.runtime.transport.connection import SignalSafeEvent
 from rpcgen_py.runtime.transport.limits import ServerOptions
+from rpcgen_py.runtime.transport.waiting import Waiter, run_blocking
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from types import FrameType
+    from collections.abc import Sequence
 
     from rpcgen_py.runtime.server_core import Handler
 
 S = TypeVar("S", Server, AsyncServer)
+
+log = logging.getLogger(__name__)
+
+_UNREGISTER_TIMEOUT: Final = 3.0
+"""Seconds to wait for rpcbind at shutdown. With the default `grace`, this is within Docker's 10."""
 
 
 class AsyncServeOptions(ServerOptions, total=False):
@@ -74,21 +81,23 @@ def serve(
     requires TLS doesn't listen on UDP.
 
     `serve` prints its addresses once clients can call. After a signal, it unregisters, finishes the
-    running calls, and returns. Signal handlers that you have installed still run. Because only the
-    main thread gets signals, use `Server` and `Registration` to serve in the background.
+    running calls, and returns, unless you press Ctrl-C again. Signal handlers that you have
+    installed still run. Because only the main thread gets signals, use `Server` and `Registration`
+    to serve in the background.
 
     Raises `AlreadyRegisteredError` if another server of this program is running, OSError if the
     port is in use, and TypeError or ValueError for invalid arguments.
     """
+    check_seconds(grace=grace)
+    if _is_loop_running():
+        raise RuntimeError("serve would block the running event loop; use `await serve_async(...)`")
     if any(isinstance(handler, GeneratedAsyncServer) for handler in handlers):
-        if _is_loop_running():
-            raise RuntimeError("serve: an event loop is running; use `await serve_async(...)`")
         arguments: dict[str, Any] = dict(options, register=register, grace=grace)
         asyncio.run(serve_async(*handlers, host=host, port=port, **arguments))
         return
     server, stopped = _create_server(Server, handlers, options), SignalSafeEvent()
-    with _on_stop_signal(stopped.set), ExitStack() as stack:
-        stack.callback(server.stop, float(grace))
+    with on_stop_signal(stopped.set), ExitStack() as stack:
+        stack.callback(server.stop, grace)
         addresses = [server.listen(url) for url in _addresses(host, port, options)]
         server.start()
         _announce(server, addresses, stack, register)
@@ -118,8 +127,9 @@ async def serve_async(
     A signal makes it return instead of ending the program, so if it runs as a background task,
     stop your other tasks when it is done.
     """
+    check_seconds(grace=grace)
     server, stopped = _create_server(AsyncServer, handlers, options), asyncio.Event()
-    loop, stack, grace = asyncio.get_running_loop(), ExitStack(), float(grace)
+    loop, stack = asyncio.get_running_loop(), ExitStack()
 
     async def stop() -> None:
         try:
@@ -129,7 +139,7 @@ async def serve_async(
 
     # With one thread, unregistering follows registering, even if this task is cancelled in between.
     thread = ThreadPoolExecutor(1)
-    with thread, _on_stop_signal(lambda: loop.call_soon_threadsafe(stopped.set)):
+    with thread, on_stop_signal(lambda: loop.call_soon_threadsafe(stopped.set)):
         try:
             addresses = [await server.listen(url) for url in _addresses(host, port, options)]
             await loop.run_in_executor(thread, _announce, server, addresses, stack, register)
@@ -150,7 +160,7 @@ def _create_server(server_class: type[S], handlers: Sequence[Handler], options: 
         raise TypeError('serve: pass handlers, then options: serve(A(), B(), host="", port=4000)')
     if unknown := options.keys() - signature(server_class).parameters.keys():
         raise TypeError(
-            f"serve has no option {min(unknown)!r}; use host (a name or a URL such as tcp://name), "
+            f"serve has no option {min(unknown)!r}; use host (a name or a URL such as udp://name), "
             f"port, register, policy=require_auth_sys, or see help({server_class.__name__})"
         )
     server = server_class(**options)
@@ -179,48 +189,14 @@ def _announce(
 ) -> None:
     """Register the server until `stack` is closed, and then print where it listens."""
     if register:
-        stack.enter_context(Registration(server))
+        stack.callback(_unregister, Registration(server))
     versions = ", ".join(version.name for version in server.versions)
     print(f"Serving {versions} at", *addresses, flush=True)
 
 
-_stop_callbacks: Final[dict[Callable[[], object], int]] = {}
-"""The function that stops each running server, with the id of its process."""
-
-_previous_handlers: Final[dict[int, Any]] = {}
-
-
-@contextmanager
-def _on_stop_signal(callback: Callable[[], object]) -> Iterator[None]:
-    """Call `callback` at Ctrl-C and SIGTERM. The blocks of several tasks may end in any order."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    _stop_callbacks[callback] = os.getpid()
+def _unregister(registration: Registration) -> None:
+    deadline = monotonic() + _UNREGISTER_TIMEOUT
     try:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            # Shells make background jobs ignore Ctrl-C, and None is a handler written in C.
-            if (handler := signal.getsignal(number)) not in (signal.SIG_IGN, None, _handle_signal):
-                _previous_handlers[number] = handler
-                signal.signal(number, _handle_signal)
-        yield
-    finally:
-        del _stop_callbacks[callback]
-        for signal_number, handler in _previous_handlers.items():
-            if not _stop_callbacks and signal.getsignal(signal_number) is _handle_signal:
-                signal.signal(signal_number, handler)
-
-
-def _handle_signal(number: int, frame: FrameType | None) -> None:
-    previous = _previous_handlers[number]
-    callbacks = [callback for callback, pid in _stop_callbacks.items() if pid == os.getpid()]
-    if not callbacks:  # as in a process that a handler has forked, which SIGTERM must still end
-        signal.signal(number, previous)
-        signal.raise_signal(number)
-        return
-    for callback in callbacks:
-        callback()
-    # The Ctrl-C handlers of Python and of `asyncio.run` would end the program with a traceback.
-    module = getattr(getattr(previous, "func", previous), "__module__", "")
-    if callable(previous) and module not in {"_signal", "asyncio.runners"}:
-        previous(number, frame)
+        run_blocking(Waiter().run_in_thread(registration.close, deadline))
+    except (RpcError, TimeoutError) as error:
+        log.warning("cannot unregister from rpcbind: %s", str(error) or "it does not reply")

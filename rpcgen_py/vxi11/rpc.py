@@ -39,12 +39,9 @@ def _find_instrument(host: str, timeout: float) -> str:
     try:
         return find(host, vxi11.DEVICE_CORE_1, timeout=timeout)
     except ConnectError as error:
-        problem, advice, _ = str(error).partition("; start one")
-        if not advice:
-            raise
-        raise ConnectError(
-            f"{problem}; check the instrument's address, or give its port as tcp://HOST:PORT"
-        ) from None
+        if error.advice:
+            error.advice = "check the instrument's address, or give its port as tcp://HOST:PORT"
+        raise
 
 
 class CoreChannel:

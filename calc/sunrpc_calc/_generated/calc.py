@@ -338,15 +338,15 @@ class CALC_V1Server(_rt.GeneratedServer):
 
     def ADD(self, arg: operands, context: _rt.Context, /) -> int | _Future[int]:
         """a + b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V1_ADD)
 
     def SUBTRACT(self, arg: operands, context: _rt.Context, /) -> int | _Future[int]:
         """a - b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V1_SUBTRACT)
 
     def MULTIPLY(self, arg: operands, context: _rt.Context, /) -> int | _Future[int]:
         """a * b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V1_MULTIPLY)
 
 
 class CALC_V2Server(_rt.GeneratedServer):
@@ -358,19 +358,19 @@ class CALC_V2Server(_rt.GeneratedServer):
 
     def ADD(self, arg: operands, context: _rt.Context, /) -> answer | _Future[answer]:
         """a + b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_ADD)
 
     def SUBTRACT(self, arg: operands, context: _rt.Context, /) -> answer | _Future[answer]:
         """a - b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_SUBTRACT)
 
     def MULTIPLY(self, arg: operands, context: _rt.Context, /) -> answer | _Future[answer]:
         """a * b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_MULTIPLY)
 
     def DIVIDE(self, arg: operands, context: _rt.Context, /) -> answer | _Future[answer]:
         """a / b, rounded towards zero as in C"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_DIVIDE)
 
 
 class CALC_V1AsyncServer(_rt.GeneratedAsyncServer):
@@ -382,15 +382,15 @@ class CALC_V1AsyncServer(_rt.GeneratedAsyncServer):
 
     async def ADD(self, arg: operands, context: _rt.Context, /) -> int:
         """a + b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V1_ADD)
 
     async def SUBTRACT(self, arg: operands, context: _rt.Context, /) -> int:
         """a - b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V1_SUBTRACT)
 
     async def MULTIPLY(self, arg: operands, context: _rt.Context, /) -> int:
         """a * b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V1_MULTIPLY)
 
 
 class CALC_V2AsyncServer(_rt.GeneratedAsyncServer):
@@ -402,19 +402,19 @@ class CALC_V2AsyncServer(_rt.GeneratedAsyncServer):
 
     async def ADD(self, arg: operands, context: _rt.Context, /) -> answer:
         """a + b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_ADD)
 
     async def SUBTRACT(self, arg: operands, context: _rt.Context, /) -> answer:
         """a - b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_SUBTRACT)
 
     async def MULTIPLY(self, arg: operands, context: _rt.Context, /) -> answer:
         """a * b"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_MULTIPLY)
 
     async def DIVIDE(self, arg: operands, context: _rt.Context, /) -> answer:
         """a / b, rounded towards zero as in C"""
-        raise _rt.ProcedureUnavailableError
+        raise _rt.unimplemented(_CALC_V2_DIVIDE)
 
 
 if not typing.TYPE_CHECKING:

@@ -11,7 +11,7 @@ from rpcgen_py.runtime.errors import ProgramNotRegisteredError
 from rpcgen_py.runtime.program import check_auth
 from rpcgen_py.runtime.rpcbind.locate import MIN_TIMEOUT, find, find_async
 from rpcgen_py.runtime.transport.client import PendingConnection, connect, connect_async
-from rpcgen_py.runtime.transport.client_options import ClientOptions, check_timeout
+from rpcgen_py.runtime.transport.client_options import ClientOptions, check_seconds
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class Connector:
             names = ", ".join(["port", "transport", "auth", *ClientOptions.__annotations__])
             raise TypeError(f"{name}: unknown option {min(unknown)!r}; use one of {names}")
         self._timeout: float = options.get("timeout", DEFAULT_TIMEOUT)
-        check_timeout(self._timeout)
+        check_seconds(timeout=self._timeout)
         check_auth(auth, can_protect=True)
         self._version = version
         self._options = {**options, "auth": auth, "program": version}
@@ -50,7 +50,7 @@ class Connector:
     def connect(self) -> Connection:
         """Return a blocking connection. Raises the errors of `find` and `connect`."""
         deadline = monotonic() + self._timeout
-        with _suggesting_transport():
+        with _suggesting_transport(self._netid):
             address = self._address or self._look_up(find)
         connection = connect(address, **self._options_until(deadline))
         connection.timeout = self._timeout
@@ -59,7 +59,7 @@ class Connector:
     async def connect_async(self) -> AsyncConnection:
         """Return a connection for asyncio. Raises the errors of `find` and `connect`."""
         deadline = monotonic() + self._timeout
-        with _suggesting_transport():
+        with _suggesting_transport(self._netid):
             address = self._address or await self._look_up(find_async)
         connection = await connect_async(address, **self._options_until(deadline))
         connection.timeout = self._timeout
@@ -75,7 +75,7 @@ class Connector:
 
 
 @contextmanager
-def _suggesting_transport() -> Iterator[None]:
+def _suggesting_transport(netid: str) -> Iterator[None]:
     """Name the option for a service that has only the other transport.
 
     The client does not switch by itself, because UDP limits the size of calls and may repeat them.
@@ -83,7 +83,9 @@ def _suggesting_transport() -> Iterator[None]:
     try:
         yield
     except ProgramNotRegisteredError as error:
-        if transports := {netid.removesuffix("6") for netid in error.netids} & {"tcp", "udp"}:
-            message = f"{error}; pass transport={min(transports)!r}"
-            raise ProgramNotRegisteredError(message, error.netids) from None
+        transports = {other.removesuffix("6") for other in error.netids} & {"tcp", "udp"}
+        if netid in transports:
+            error.advice = "use the host's address for the other IP version"
+        elif transports:
+            error.advice = f"pass transport={min(transports)!r}"
         raise

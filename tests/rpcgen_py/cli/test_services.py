@@ -84,7 +84,7 @@ def test_host_without_rpcbind_is_exit_code_3(private_host: PrivateHost) -> None:
     assert result.stderr.startswith("rpcgen-py services: no rpcbind replies on 127.0.0.1 (")
     result = private_host.run(RPCGEN_PY, "ping", "127.0.0.1", "nfs")
     assert result.returncode == 3
-    assert result.stderr.endswith("; start one, or use the server's port\n")
+    assert result.stderr.endswith(", or use the server's port\n")
 
 
 @contextmanager

@@ -39,6 +39,34 @@ def test_unknown_option_is_explained(server: Any, name: str, advice: str) -> Non
         server(**{name: 1})
 
 
+class WithoutContext(CALC_V1Server):
+    def ADD(self, arg: object) -> int:
+        return 0
+
+
+@pytest.mark.logs_traceback("ProcedureUnavailableError|XdrError")
+def test_faulty_handler_is_explained(caplog: pytest.LogCaptureFixture) -> None:
+    class Faulty(CALC_V1Server):
+        def ADD(self, arg: Any, context: Any) -> Any:
+            return self.SUBTRACT(arg, context)
+
+        def MULTIPLY(self, arg: Any, context: Any) -> Any:
+            pass
+
+    with CALC_V1Client(connect_to(Faulty())) as client:
+        for call in (client.ADD, client.MULTIPLY):
+            with pytest.raises(RemoteSystemError):
+                call(operands(5, 3))
+        with pytest.raises(ProcedureUnavailableError):
+            client.SUBTRACT(operands(5, 3))
+    assert "MULTIPLY must return the type" in caplog.text
+
+
+def test_client_rejects_hook_class() -> None:
+    with pytest.raises(TypeError, match="pass Hook instances"):
+        connect("localhost:1", hooks=[Hook])
+
+
 class AsyncAdder(CALC_V1Server):
     async def ADD(self, arg: object, context: object) -> int:
         return 0
@@ -50,6 +78,7 @@ class AsyncAdder(CALC_V1Server):
         (AsyncAdder(), "AsyncAdder is for asyncio"),
         (CALC_V1AsyncServer(), "CALC_V1AsyncServer is for asyncio"),
         (AsyncAdder, "is a class"),
+        (WithoutContext(), r"write def ADD\(self, arg, context\)"),
         (print, "is not a handler"),
     ],
 )

@@ -8,12 +8,16 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from rpcgen_py import serve, serve_async
+from rpcgen_py import connect, serve, serve_async
+from rpcgen_py.runtime import serving
 from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncServer, CALC_V1Client, operands
 from sunrpc_calc.service import Calculator1
 from tests.certificates import authority
@@ -34,14 +38,18 @@ class Blocking(CALC_V1Server):
 
     def SUBTRACT(self, arg, context):
         if not (child := os.fork()):
-            os.kill(os.getpid(), signal.SIGTERM)
-            time.sleep(5)
+            time.sleep(20)
             os._exit(0)
+        os.kill(child, signal.SIGTERM)
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
 class Async(CALC_V1AsyncServer):
     async def ADD(self, arg, context):
         return int(await asyncio.to_thread(input, "running\\n"))
+
+class Stuck(CALC_V1AsyncServer):
+    async def ADD(self, arg, context):
+        input("running\\n")
 """
 
 
@@ -59,7 +67,7 @@ def test_signal_unregisters_and_finishes_calls(handler: str, number: int) -> Non
         assert first_line(server.stdout) == "running"
         server.send_signal(number)
         wait_until(lambda: str(CALC_V1.program) not in host.run("rpcinfo").stdout)
-        server.send_signal(number)  # `timeout` and terminals also signal the process group
+        server.terminate()  # `timeout` also signals the process group
         assert server.communicate("8\n", timeout=60) == ("returned\n", "")
         assert client.communicate(timeout=60) == ("Result: 8\n", "")
 
@@ -69,10 +77,58 @@ def test_sigterm_still_ends_forked_process() -> None:
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as server:
         try:
             with CALC_V1Client(first_line(server.stdout).split()[3]) as client:
-                assert client.SUBTRACT(operands(0, 0)) == -signal.SIGTERM
+                for _ in range(10):
+                    assert client.SUBTRACT(operands(0, 0)) == -signal.SIGTERM
         finally:
             server.terminate()
     assert server.returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("handler", ["Blocking", "Stuck"])
+def test_repeated_ctrl_c_ends_stuck_server(handler: str) -> None:
+    program = f"{HANDLERS}\ninput = lambda text: [print(text, flush=True), time.sleep(600)]"
+    words = [sys.executable, "-c", f"{program}\nserve({handler}(), register=False, grace=600)"]
+    pipe, null = subprocess.PIPE, subprocess.DEVNULL
+    with subprocess.Popen(words, stdout=pipe, stderr=null, text=True) as server:
+        try:
+            with connect(first_line(server.stdout).split()[3]) as connection:
+                connection.send(CALC_V1.ADD, operands(5, 3))
+                assert first_line(server.stdout) == "running"
+                for _ in range(20):
+                    server.send_signal(signal.SIGINT)
+                    with suppress(subprocess.TimeoutExpired):
+                        server.wait(1.2)
+                assert server.returncode is not None
+        finally:
+            server.kill()
+
+
+@pytest.mark.slow
+def test_server_replaces_killed_one_on_same_port() -> None:
+    with PrivateHost(rpcbind=True) as host:
+        for name in ("localhost", "", "localhost"):
+            program = f"{HANDLERS}\nserve(Blocking(), host={name!r}, port=4000)"
+            server = host.start(sys.executable, "-c", program)
+            assert first_line(server.stdout).startswith("Serving")
+            server.kill()
+            server.wait()
+
+
+def test_silent_rpcbind_does_not_prevent_shutdown(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    released = threading.Event()
+
+    def register(_server: object) -> Mock:
+        signal.raise_signal(signal.SIGTERM)
+        return Mock(close=lambda: released.wait(30))
+
+    monkeypatch.setattr(serving, "Registration", register)
+    monkeypatch.setattr(serving, "_UNREGISTER_TIMEOUT", 0.01)
+    serve(Calculator1())
+    released.set()
+    assert caplog.messages == ["cannot unregister from rpcbind: it does not reply"]
 
 
 async def start(capsys: pytest.CaptureFixture[str], **options: Any) -> tuple[Any, list[str]]:
@@ -134,6 +190,8 @@ class WrongBase(Calculator1):
         ((WrongBase(),), {}, "base class CALC_V1AsyncServer"),
         ((Calculator1(),), {"address": ":1"}, "no option 'address'; use host"),
         ((Calculator1(),), {"port": "4000"}, "not a port"),
+        ((Calculator1(),), {"grace": None}, "give seconds"),
+        ((Calculator1(),), {"policy": lambda _: True}, "identity, procedure"),
     ],
 )
 def test_invalid_argument_is_explained(handlers: Any, options: Any, message: str) -> None:
@@ -143,4 +201,4 @@ def test_invalid_argument_is_explained(handlers: Any, options: Any, message: str
 
 async def test_serve_in_event_loop_names_serve_async() -> None:
     with pytest.raises(RuntimeError, match="await serve_async"):
-        serve(CALC_V1AsyncServer(), register=False)
+        serve(Calculator1(), register=False)
