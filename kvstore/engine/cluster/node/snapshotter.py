@@ -119,6 +119,10 @@ class Snapshotter(Generic[StateMachineType]):
         self._room_factor = 1
         """Multiple of `_usual_room` to keep for a lagging follower. It grows when exceeded."""
         self._was_space_short = False
+        self._drops_log = False
+        """True if the next snapshot is made to free space, even if the shortage ends meanwhile."""
+        self._pending_removals = 0
+        """The number of jobs that have yet to delete the files that a snapshot replaces."""
         self._now = 0
         self._not_before = 0
         """The earliest time to retry after a failed snapshot."""
@@ -154,14 +158,17 @@ class Snapshotter(Generic[StateMachineType]):
         # The estimate may include compacted versions, which the newest snapshot has left out.
         self._peak_size = min(max(self._peak_size, state_size), size + log_size)
         is_needed = is_needed or self._policy.has_shrunk(self._peak_size, state_size)
+        # On a small disk, drop the log before changes have to wait for that.
+        is_short = self._space.is_short or log_size > self._space.spare_disk
         if is_needed or self._policy.is_due(
             state_machine.applied_index - index,
             log_size,
             size,
             max(self._peak_size - state_size, 0),
-            # On a small disk, drop the log before changes have to wait for that.
-            is_space_short=self._space.is_short or log_size > self._space.spare_disk,
+            # The reserve has room for one snapshot, so let the last one free its space first.
+            is_space_short=is_short and not self._pending_removals,
         ):
+            self._drops_log |= is_short
             self.make()
 
     def make(self) -> None:
@@ -199,10 +206,11 @@ class Snapshotter(Generic[StateMachineType]):
         newest = self.newest
         if newest is None or newest.point.index < file.point.index:
             newest = self.newest = file
-            has_shrunk = self._policy.has_shrunk(self._peak_size, state_size)
+            self._drops_log |= self._policy.has_shrunk(self._peak_size, state_size)
             self._peak_size, self._log_size_at_snapshot = state_size, log_size
             self._raft_log.snapshot_made(file.point)
-            self._compact_disk(file.point, drop_all=has_shrunk or self._space.is_short)
+            self._compact_disk(file.point, drop_all=self._drops_log or self._space.is_short)
+            self._drops_log = False
         pending = self._received.pending
         kept_points = (newest.point,) if pending is None else (newest.point, pending)
 
@@ -210,6 +218,7 @@ class Snapshotter(Generic[StateMachineType]):
             with suppress(FileNotFoundError):  # `DeletedFileDetector` restores the directory
                 self._store.remove_old(kept_points)
 
+        self._pending_removals += 1
         self._worker.run(remove_old, lambda _, error: self._on_removed(error))
 
     # ------------------------------------------------------------------ the log
@@ -257,9 +266,11 @@ class Snapshotter(Generic[StateMachineType]):
         raft_log, point = self._raft_log, SnapshotPoint(newest.index, newest.term)
         if raft_log.first <= newest.index and not drop_all:
             point = SnapshotPoint(raft_log.first - 1, raft_log.known_term(raft_log.first - 1))
+        self._pending_removals += 1
         self._log_queue.compact(point, self._on_removed)
 
     def _on_removed(self, error: Exception | None) -> None:
+        self._pending_removals -= 1
         if error is not None:
             self._replica().fail(str(error))
 
