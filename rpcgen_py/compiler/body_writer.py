@@ -1,4 +1,4 @@
-"""What the code generation for encoder bodies and for decoder bodies has in common."""
+"""The base class of the writers that generate encoder and decoder bodies."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ NAMES = [
 RPCBIND_NAMES = [
     f"rpcgen_py.{name}" for name in ("serve", "find", "Registration", "GeneratedClient.__init__")
 ]
-"""Names whose examples would use this host's rpcbind. The README's test runs the like."""
+"""Names whose examples are not run, because they would use this host's rpcbind."""
 
 
 class Calculator(calc.CALC_V1Server):

@@ -1,4 +1,4 @@
-"""The way from a generated client's host to a connection: ask rpcbind if needed, then connect."""
+"""Connection setup for generated clients that are given a host, including the rpcbind lookup."""
 
 from __future__ import annotations
 
