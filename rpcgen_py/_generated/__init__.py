@@ -1,1 +1,1 @@
-"""Output of .ci/generate_names.py; regenerated and compared by the tests."""
+"""Output of tools/generate_names.py; regenerated and compared by the tests."""

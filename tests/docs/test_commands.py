@@ -24,7 +24,7 @@ COMMANDS = ("kvctl", "kvd", "rpcgen-py", "calc-server", "calc-client", "ipc_suit
 
 def load_generator() -> object:
     """Import the generator of the man pages, which is not part of a package."""
-    spec = importlib.util.spec_from_file_location("generate_man", PROJECT / ".ci/generate_man.py")
+    spec = importlib.util.spec_from_file_location("generate_man", PROJECT / "tools/generate_man.py")
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)

@@ -1,6 +1,6 @@
 """Compile the project's own interfaces into the `_generated` packages that pyproject.toml lists.
 
-    python generate.py [ROOT]
+    python generate_modules.py [ROOT]
 
 writes below ROOT (default: the project). A test passes another ROOT, and compares the packages.
 """
