@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -84,3 +85,13 @@ def test_program_is_shipped_with_generated_module(tmp_path: Path) -> None:
         result = run("bash", "-ec", SCP_AND_SSH + script, cwd=tmp_path, env=environment)
         assert result.returncode == 0, result.stderr
         assert result.stdout.splitlines()[-1] == f"operands(a=5, b=3) {packages / 'rpcgen_py'}"
+
+
+def test_python_without_pip_names_package_to_install(tmp_path: Path) -> None:
+    """-S hides an installed pip, and the two variables hide the wheels."""
+    script = "import make_venv as m; m.BUNDLED = m.DISTRIBUTION_WHEELS = m.Path(); m.main()"
+    environment = os.environ | {"PYTHONPATH": str(PROJECT / ".ci"), "PIP_INDEX_URL": ""}
+    result = run(sys.executable, "-SBc", script, "venv", cwd=tmp_path, env=environment)
+    assert result.returncode == 1
+    assert "has no pip; install the package python3-venv" in result.stderr
+    assert list(tmp_path.iterdir()) == []
