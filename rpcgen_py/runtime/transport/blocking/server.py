@@ -73,6 +73,7 @@ class Server:
     block stops the server.
 
     To use all cores, call `listen`, fork some processes, and call `serve_forever` in each of them.
+    Only one process may serve a UDP socket; in the others, starting raises RuntimeError.
 
     - `policy`: a `Policy`, which decides who may call what (default: allow everyone)
     - `flavors`: the accepted kinds of credentials (RFC 5531 §8.2), such as `[KerberosServer()]`
@@ -236,6 +237,8 @@ class Server:
         with self._state_lock:
             if self._pid or self._stopper:
                 raise RuntimeError("this server was started already")
+            for listener in self._listeners:
+                listener.claim_datagrams()
             self._wake_receiver, self._wake_sender = socket.socketpair()
             self._acceptor = threading.Thread(
                 target=self._accept_all, name="rpc-server", daemon=True

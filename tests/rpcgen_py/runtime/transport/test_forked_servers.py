@@ -32,6 +32,9 @@ over_transports = pytest.mark.parametrize(
     "transport",
     ["tcp", *(pytest.param(transport, marks=pytest.mark.slow) for transport in ("udp", "unix"))],
 )
+over_streams = pytest.mark.parametrize(
+    "transport", ["tcp", pytest.param("unix", marks=pytest.mark.slow)]
+)
 
 
 def run(program: str, *arguments: str) -> None:
@@ -169,7 +172,7 @@ with ExitStack() as stack:
 """
 
 
-@over_transports
+@over_streams
 def test_forked_workers_serve_the_parents_listeners(transport: str, tmp_path: Path) -> None:
     run(SERVER + WORKERS, listen_address(transport, tmp_path))
 
@@ -274,8 +277,43 @@ server.stop()
 @over_transports
 @pytest.mark.parametrize(
     "program",
-    [THREADED_WORKERS, THREADED_JOB, CHILD_THAT_STOPS],
-    ids=["workers", "a job keeps running", "a child stops its copy"],
+    [THREADED_JOB, CHILD_THAT_STOPS],
+    ids=["a job keeps running", "a child stops its copy"],
 )
 def test_threaded_servers_and_forks(program: str, transport: str, tmp_path: Path) -> None:
     run(THREADED + program, listen_address(transport, tmp_path))
+
+
+@over_streams
+def test_threaded_workers_serve_the_parents_listeners(transport: str, tmp_path: Path) -> None:
+    run(THREADED + THREADED_WORKERS, listen_address(transport, tmp_path))
+
+
+UDP_WORKERS = """
+import asyncio
+from rpcgen_py import AsyncServer
+
+if sys.argv[1] == "asyncio":
+    server = AsyncServer()
+    server.add(PidService())
+    address = asyncio.run(server.listen("udp://127.0.0.1:0"))
+    serve = lambda: asyncio.run(server.serve_forever())
+else:
+    address = server.listen("udp://127.0.0.1:0")
+for _ in range(2):  # the second worker replaces the first
+    worker = Process(target=serve, daemon=True)
+    worker.start()
+    assert get_serving_pids() == {worker.pid}
+    try:
+        serve()
+    except RuntimeError as error:
+        assert "listen on UDP in only one worker" in str(error)
+    worker.kill()
+    worker.join()
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+def test_second_process_cannot_serve_udp_socket(kind: str) -> None:
+    run(THREADED + UDP_WORKERS, kind)
