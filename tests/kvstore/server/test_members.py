@@ -43,6 +43,11 @@ def test_single_node_with_peers_keeps_its_data(tmp_path: Path) -> None:
         with second.launched():
             second.wait_until_ready()
             assert second.ctl("get", "k") == b"precious\n"
+            first.wait_for("membership change: node 2 is now a learner")
+            first.ctl("member", "promote", "2")
+            first.wait_for("membership change: node 2 is now a voter")
+            first.ctl("member", "remove", "2")
+            first.wait_for("membership change: node 2 is now removed")
 
 
 @pytest.mark.slow

@@ -73,6 +73,7 @@ async def test_starting_node_holds_calls_until_it_stops(tmp_path: Path) -> None:
             assert await trailers(client, impatient) == NO_LEADER
             paths = "/livez", "/readyz", "/health", "/health?serializable=true"
             assert [fetch(node.http_port, path)[0] for path in paths] == [200, 503, 503, 503]
+            assert '"reason":"waiting for' in fetch(node.http_port, "/health")[1]
             assert node.stop() == ""
             assert (await trailers(client, held))["grpc-message"] == "etcdserver: server stopped"
         with json_client.getresponse() as response:
