@@ -245,6 +245,7 @@ PUBLIC_NAMES = {
         "receive_buffer": "rpcgen_py.runtime.transport.aio.sockets",
         "remove_stale_entry": "rpcgen_py.runtime.rpcbind.registration",
         "require_threads": "rpcgen_py.runtime.uwsgi",
+        "resolve": "rpcgen_py.runtime.transport.sockets",
         "resolve_async": "rpcgen_py.runtime.transport.aio.sockets",
         "run_cleanup": "rpcgen_py.runtime.cleanup",
         "services_of": "rpcgen_py.runtime.rpcbind.registration",

@@ -86,8 +86,8 @@ def test_change_reaches_all_containers(containers: Containers) -> None:
 
 def test_nodes_begin_with_different_members(containers: Containers) -> None:
     for number in (1, 2):
-        status = containers.inside(f"kvd{number}", "kvctl", "--timeout=20", "status")
-        assert f"etcd_endpoints: etcd{number}:2379," in status
+        status = containers.inside(f"kvd{number}", "kvctl", "--timeout=20", "status", "-o", "json")
+        assert f'"etcd_endpoints": "etcd{number}:2379,' in status
 
 
 def test_containers_have_cluster_key(containers: Containers) -> None:

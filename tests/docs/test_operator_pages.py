@@ -224,9 +224,9 @@ def test_upgrade_without_downtime(hosts: ServiceHosts) -> None:
             hosts.follow_step(name, step)
         assert output_of(hosts.terminals[name], "/opt/sunrpc-kv/bin/kvd --version") == ["kvd 0.2.0"]
     assert within(
-        60, lambda: output_of(host1, show_level.command) == [f"feature_level: {LEVEL + 1}"]
+        60, lambda: output_of(host1, show_level.command) == [f'"feature_level": "{LEVEL + 1}"']
     )
-    assert before == [f"feature_level: {LEVEL}"]
+    assert before == [f'"feature_level": "{LEVEL}"']
     host1.follow(compare)
     output_of(client, "touch enough; wait $!")
     assert output_of(client, "cat errors") == []

@@ -147,7 +147,7 @@ class Runbook(NamedTuple):
     commands: str
     result: str
     requirement: str = "a majority"
-    error_pattern: str = "kvctl repair"
+    error_pattern: str = "see kvctl health|kvctl repair"
     keeps_leases: bool = True
 
 

@@ -402,11 +402,14 @@ def test_repair_from_one_of_three_nodes(tmp_path: Path) -> None:
         unsaved = kvctl("snapshot", "save", str(tmp_path / "saved"), server=survivor.server)
         assert unsaved.returncode == ExitCode.UNAVAILABLE
         assert not (tmp_path / "saved").exists()
-        assert b"use kvctl repair" in unsaved.stderr
+        assert b"see kvctl health" in unsaved.stderr
         for words in (("member", "remove", "1"), ("get", "leased")):
             stuck = kvctl(*words, server=survivor.server)
             assert stuck.returncode == ExitCode.UNAVAILABLE
-            assert b"use kvctl repair" in stuck.stderr, stuck.stderr
+            assert b"see kvctl health" in stuck.stderr, stuck.stderr
+        advice = kvctl("health", server=survivor.server).stdout
+        assert b"use kvctl repair" in advice
+        assert b"see kvctl health" not in advice
         while_running = repair(survivor.directory, new, "--yes")
         assert (while_running.returncode, new.exists()) == (1, False)
         assert f"in use by process {survivor.process.pid}".encode() in while_running.stderr

@@ -76,7 +76,7 @@ def test_changes_left_on_one_node_are_recovered(tmp_path: Path, crashes_as_leade
         (advice,) = kvctl("health", server=nodes[holder].server).stdout.splitlines()[:1]
         assert b"is running, but there is no connection to it: nodes" in advice
         assert b"Remove no member" in advice
-        assert b"start these nodes" not in advice
+        assert b"start them" not in advice
         # Clients of `holder` must not see a history that differs from the majority's.
         read = kvctl("--timeout=5", "get", "both", server=nodes[holder].server)
         assert read.stdout != b"lost\n"

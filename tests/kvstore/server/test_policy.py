@@ -270,14 +270,14 @@ def test_missing_policy_is_reported(tmp_path: Path) -> None:
         assert node.ctl("health").endswith(
             b"no policy, so anyone who can connect can do anything\n"
         )
-        assert b"policy: none\n" in node.ctl("status")
+        assert b" none " in node.ctl("status", "-v")
         assert kvctl("policy", "show", server=node.server).returncode == 1
         unchanged = kvctl("policy", "edit", server=node.server, EDITOR="true")
         assert unchanged.stderr == b"kvctl: you have changed nothing\n"
         assert may_put(node, "any")
         node.set_policy(APP)
         assert b"no policy" not in node.ctl("health")
-        assert b"policy: revision 3\n" in node.ctl("status")
+        assert b" revision 3 " in node.ctl("status", "-v")
 
 
 @pytest.mark.slow
