@@ -198,7 +198,7 @@ class FairSemaphore(PickledByName):
         """Return the permit that this thread acquired last. Raises `RuntimeError` without one."""
         if not held_locks().get(self._file):
             raise RuntimeError(
-                f"{display_name(self._shared.path)}: this thread has acquired no permit"
+                f"{display_name(self._shared.path)}: this thread has no permit to release"
             )
         self.__exit__(None, None, None)
 

@@ -68,7 +68,7 @@ def object_path(kind: str, name: str, owner: int | None = None) -> Path:
     """Return the path of an object's file. `owner` is the id of the user that owns the object."""
     if not re.fullmatch(r"[\w.+-]+", name, re.ASCII) or len(name) > MAX_NAME:
         raise ValueError(
-            f"{name!r} is not a name; use up to {MAX_NAME} letters, digits and . _ + -"
+            f"{name!r} is not a valid name; use up to {MAX_NAME} letters, digits and . _ + -"
         )
     if not isinstance(owner, int | None):
         raise TypeError(f"owner={owner!r}: pass the id of a user, such as 0 for root")
@@ -439,7 +439,7 @@ def _open(path: Path, mode: int, *, create: bool, joint_mode: int = 0) -> int:
         raise ObjectNotFoundError(f"{display_name(path)}: no such object") from None
     except PermissionError:
         raise ObjectExistsError(
-            f"{display_name(path)}: its owner gives you no access; {_SHARING_ADVICE}"
+            f"{display_name(path)}: permission denied by its owner; {_SHARING_ADVICE}"
         ) from None
     status = os.fstat(descriptor)
     # After seteuid(2), new files belong to the effective user rather than the real one.
@@ -448,7 +448,7 @@ def _open(path: Path, mode: int, *, create: bool, joint_mode: int = 0) -> int:
         return descriptor
     os.close(descriptor)
     raise ObjectExistsError(
-        f"{display_name(path)}: user {status.st_uid} has a file there; {_SHARING_ADVICE}"
+        f"{display_name(path)}: user {status.st_uid} already uses this name; {_SHARING_ADVICE}"
     )
 
 
@@ -492,8 +492,8 @@ def _allocate(name: str, descriptor: int, header_size: int, size: int) -> None:
 def _check_format(path: Path, descriptor: int) -> None:
     if os.pread(descriptor, len(_MAGIC), 0) != _MAGIC:
         raise ObjectExistsError(
-            f"{display_name(path)}: in use by another version of ipc_suite; end its programs, or "
-            "use another name"
+            f"{display_name(path)}: in use by another version of ipc_suite; stop the programs that "
+            f"use it, or use another name"
         )
 
 

@@ -136,7 +136,7 @@ class CommandPipe:
 
     def __init__(self, command: str, mode: Literal["r", "w"] = "r") -> None:
         if mode not in {"r", "w"}:
-            raise ValueError(f"mode: 'r' or 'w', not {mode!r}")
+            raise ValueError(f"mode must be 'r' or 'w', not {mode!r}")
         stdin, stdout = (None, subprocess.PIPE) if mode == "r" else (subprocess.PIPE, None)
         self._process = subprocess.Popen(  # noqa: S602 (running a shell is the point)
             command, shell=True, stdin=stdin, stdout=stdout, text=True, errors="surrogateescape"

@@ -313,7 +313,7 @@ class RecordFile(KeyedRecordFile):
             limit = self._probe_limit()
             if old_limit >= self._total_records:
                 raise ObjectFullError(
-                    f"{self.path}: no room for another key; create a file for more records"
+                    f"{self.path}: no room for another key; create a file with more records"
                 )
             if limit <= old_limit:  # otherwise another process has raised it
                 limit = min(2 * limit, self._total_records)
@@ -510,7 +510,7 @@ class ByteRangeLocks:
         self._file.check_writable()
         deadline = None if timeout is None else time.monotonic() + timeout
         if not self._thread_lock.acquire(timeout=-1 if timeout is None else timeout):
-            raise IpcTimeout("another thread holds a lock of this file")
+            raise IpcTimeout("another thread holds a lock on this file")
         try:
             if byte not in self._held_bytes:
                 self._wait(byte, deadline)

@@ -77,7 +77,7 @@ _CHECK_INTERVAL: Final = 0.1
 _POLLS: Final = 200 if len(os.sched_getaffinity(0)) > 1 else 1
 """Number of times the receiver polls for a message before it sleeps. This takes about 10 µs."""
 
-_IN_USE: Final = "another thread or signal handler uses this end of the ring; share a channel"
+_IN_USE: Final = "this end of the ring is in use; to share it between threads, use a channel"
 
 
 class _RingEnd(NotPicklable, ABC):
@@ -267,7 +267,9 @@ class RingSender(_RingEnd):
         )
         super().close()
         if is_lost:
-            raise ClosedError("the messages are lost, as no receiver came; open the receiver first")
+            raise ClosedError(
+                "the messages are lost, as no receiver opened the ring; open the receiver first"
+            )
 
     def _make_room(self, size: int, timeout: float | None) -> None:
         self._check_open()

@@ -145,7 +145,7 @@ class WaitQueue:
             async with asyncio.timeout(timeout):
                 await line.wait(block, own_slots, advance, self._asleep.__getitem__)
         except TimeoutError:
-            raise IpcTimeout(f"{self._name}: timed out before it was free") from None
+            raise IpcTimeout(f"{self._name}: timed out waiting to acquire it") from None
 
     def admitted_tags(self) -> list[int]:
         """Return the tags of the admitted threads, in the order of the queue."""
@@ -272,7 +272,7 @@ class WaitQueue:
         if deadline is not None:
             seconds = min(deadline - time.monotonic(), seconds)
             if seconds <= 0:
-                raise IpcTimeout(f"{self._name}: timed out before it was free")
+                raise IpcTimeout(f"{self._name}: timed out waiting to acquire it")
         if own_slots:
             futex.wait(self._word(own_slots[0]), 1, seconds)  # while it is marked as asleep
         else:

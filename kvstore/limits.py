@@ -36,11 +36,8 @@ class Limit(Enum):
         "the connection with the most unread replies is closed; let its client read them sooner"
     )
     LEASES = "new leases are rejected; put several keys under one lease, or revoke some"
-    SESSIONS = (
-        "a caller has used a session that the cluster has forgotten to make room for newer ones; "
-        "let programs keep their stores open"
-    )
-    WATCHES = "new watches are rejected; let programs close some, or watch prefixes"
+    SESSIONS = "a session was evicted while still in use; let clients reuse their connections"
+    WATCHES = "new watches are rejected; close some, or watch prefixes"
 
     @property
     def label(self) -> str:

@@ -210,7 +210,9 @@ def open_client(
     """Connect to the server given in `options`. Without a port, the client asks rpcbind."""
     if options.transport in CHANNELS:
         if options.host != "localhost" or not isinstance(auth, AuthNone | AuthSys):
-            raise ValueError("this --transport needs localhost, and --auth=sys or none")
+            raise ValueError(
+                "this --transport works only with localhost, and with --auth=sys or none"
+            )
         channel = ipc_suite.connect(options.transport, "calc")
         return client_class(ChannelConnection(channel, timeout=options.timeout, auth=auth))
     return client_class(

@@ -92,7 +92,7 @@ class _PosixSender(MailboxSender):
             or self._queue.max_message_size < _MESSAGE_SIZE
         ):
             self._queue.close()
-            raise PermissionError(f"{address}: not a mailbox of user {owner}")
+            raise PermissionError(f"{address}: not a channel owned by user {owner}")
         self._poll = select.poll()
         self._poll.register(self._queue.mqd, select.POLLOUT)
 
@@ -104,7 +104,7 @@ class _PosixSender(MailboxSender):
             except posix_ipc.BusyError:
                 _wait(self._poll, timeouts)
             except posix_ipc.ExistentialError:
-                raise ClosedError("this end is closed") from None
+                raise ClosedError("this channel is closed") from None
 
     def close(self) -> None:
         """Close the queue."""

@@ -64,7 +64,7 @@ def check_target(
             if count := store.count(prefix=""):
                 print_message(
                     f"this cluster has {format_key_count(count)} already, and import deletes "
-                    "none; if you are moving, keys that you have deleted may return"
+                    "none; if you are migrating, keys that you have deleted may return"
                 )
 
 
@@ -99,5 +99,5 @@ def _policy_problem(origin: Origin, store: LowLevelStore, options: argparse.Name
     return (
         f"the keys had a policy, but here anyone could read and change them; {command}"
         if policy is False
-        else f"the keys had another policy than this cluster; to replace the cluster's, {command}"
+        else f"the exported policy differs from this cluster's; to replace the cluster's, {command}"
     )

@@ -194,8 +194,8 @@ class CallQueue:
         )
         if not has_turn:
             raise DeadlineExceededError(
-                "other calls of this store are ahead, and the cluster did not reply to them in "
-                "time; nothing was changed"
+                "timed out behind earlier calls of this client, which the cluster has not "
+                "answered; nothing was changed"
             )
 
     def release(self, deadline: Deadline, *, has_reply: bool) -> None:

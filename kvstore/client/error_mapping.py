@@ -51,7 +51,7 @@ _ERROR_CLASSES: Final[dict[int, type[KvError]]] = {
     kv.KV_FAILED: errors.NodeFailedError,
 }
 
-_MAY_HAVE_HAPPENED: Final = "; the change may have happened: read the keys to see"
+_MAY_HAVE_HAPPENED: Final = "; the change may have happened: read the keys to check"
 
 
 def check_reply(reply: Any) -> Any:
@@ -100,7 +100,9 @@ def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool)
         subject = "cannot reach " if address in text else f"{address}: "
         return errors.NodeUnreachableError(f"{subject}{text}{hint}", unreachable=(address,))
     if isinstance(failure, ReplyTimeout):
-        advice = "; the change may still happen: read the keys to see" if may_have_executed else ""
+        advice = (
+            "; the change may still happen: read the keys to check" if may_have_executed else ""
+        )
         return errors.DeadlineExceededError(
             f"{failure}{hint}{advice}", may_have_executed=may_have_executed
         )

@@ -393,9 +393,9 @@ def _report_registration(nodes: Sequence[LocalNode], report: Callable[[str], Non
     else:
         marker = nodes[0].directory.with_name(NO_RPCBIND_MARKER)
         if port:
-            reason = f"another server is, at port {port}"
+            reason = f"another server is registered at port {port}"
         elif marker.exists():
-            reason = f"another server was; if that is gone for good, delete {marker}"
+            reason = f"another server was registered; if that is gone for good, delete {marker}"
         else:
             reason = f"see {nodes[0].log}"
         report(f"not registered with rpcbind: {reason}; C programs must name the port")

@@ -41,7 +41,7 @@ class StopTimer(threading.Timer):
 
     def _end_process(self) -> None:
         log.error(
-            "the node has not stopped within %g s, so it ends now; no data is lost", STOP_LIMIT
+            "the node has not stopped within %g s, so it exits now; no data is lost", STOP_LIMIT
         )
         self._log_handler.close()
         os._exit(STOP_TIMED_OUT)  # `sys.exit` would wait for threads, which may be what hangs

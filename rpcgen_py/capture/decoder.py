@@ -347,7 +347,7 @@ class MessageDecoder:
         except ProtectedDataError as error:
             return Value(raw=raw, note=str(error))
         except XdrError as error:
-            return Value(raw=raw, note=f"not as in the .x file: {error}", is_wrong=True)
+            return Value(raw=raw, note=f"does not match the .x file: {error}", is_wrong=True)
         if value_end < end:
             return Value(json_value, note=f"{end - value_end} more bytes follow", is_wrong=True)
         return Value(json_value)

@@ -194,7 +194,7 @@ class StreamProxy(_Proxy):
             try:
                 client, address = await asyncio.get_running_loop().sock_accept(listener.socket)
             except OSError as error:
-                log.warning("clients have to wait: %s; see ulimit -n", error.strerror)
+                log.warning("cannot accept more clients: %s; see ulimit -n", error.strerror)
                 await asyncio.sleep(_RETRY_DELAY)
                 continue
             self._client_count += 1

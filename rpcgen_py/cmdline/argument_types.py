@@ -114,5 +114,7 @@ def resolve_output(file: Path) -> Path | None:
         return file  # not resolved, so that a link that appears later is replaced, not followed
     # In a user namespace, root's files such as /dev/null have another owner, which is that of /.
     if sys.platform != "win32" and status.st_uid not in {0, os.lstat("/").st_uid, os.geteuid()}:
-        raise PermissionError(errno.EACCES, "it is another user's, and not a regular file", file)
+        raise PermissionError(
+            errno.EACCES, "it belongs to another user, and is not a regular file", file
+        )
     return None if file.exists() and not file.is_file() else file.resolve()

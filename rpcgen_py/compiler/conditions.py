@@ -51,7 +51,7 @@ class _Integer(NamedTuple):
     def value(self) -> int:
         """Return the number to pcpp. Raises ValueError if there is none."""
         if self.number is None:
-            raise ValueError("C does not define the result")
+            raise ValueError("the result is undefined in C")
         return self.number
 
 

@@ -391,5 +391,5 @@ class PreprocessorRun(pcpp.Preprocessor):
         """Collect a macro's arguments, enforcing `MAX_COPIED_TOKENS`."""
         self._copied_tokens += len(tokenlist)
         if self._copied_tokens > MAX_COPIED_TOKENS:
-            self._stop("macros with arguments are used too often")
+            self._stop("too many expansions of function-like macros")
         return super().collect_args(tokenlist, ignore_errors)

@@ -94,8 +94,8 @@ class CoreChannel:
             except (OSError, RecordError) as error:
                 self.close()
                 raise ConnectionError(
-                    f"{self.address}: the connection has ended, and with it the link and its "
-                    "lock; the next call connects again"
+                    f"{self.address}: the connection was lost, along with the link and its lock; "
+                    f"the next call connects again"
                 ) from error
             finally:
                 self.is_busy = False

@@ -49,7 +49,7 @@ def generate(unit: ir.Unit, name: str) -> str:
     if _count_fields(unit, module) > _MAX_FIELDS:
         raise ValueError(
             f"{module.source}: arguments and results have more than {_MAX_FIELDS:,} parts, "
-            "too many for Wireshark; use fewer structures inside each other"
+            "too many for Wireshark; nest fewer structures"
         )
     parts: dict[str, Data] = {
         "SOURCE": module.source,

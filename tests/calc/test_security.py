@@ -131,7 +131,7 @@ def test_rejected_callers_are_logged(realm: Realm) -> None:
         log_without_addresses = re.sub(r" tcp \S+:\d+", "", server.stop())
     assert log_without_addresses.splitlines() == [
         "calc-server: WARNING: denied: (no credential) tried to call ADD: AUTH_TOOWEAK",
-        "calc-server: WARNING: rejected: it protects its data less than required",
+        "calc-server: WARNING: rejected: its protection level is below the minimum",
         f"calc-server: WARNING: denied: ('{other}') tried to call ADD: AUTH_REJECTEDCRED",
     ]
 

@@ -113,7 +113,9 @@ async def watch_health(
 async def alarms(request: pb.AlarmRequest, context: ApiRequestContext) -> pb.AlarmResponse:
     """Return the alarms that etcd also has. Clients cannot clear them."""
     if request.action != pb.AlarmRequest.GET:
-        raise ApiError(GrpcCode.UNIMPLEMENTED, "kvd: alarms end when their cause is gone")
+        raise ApiError(
+            GrpcCode.UNIMPLEMENTED, "kvd: alarms clear themselves once their cause is fixed"
+        )
     reply = await context.call(procedures.STATUS, kv.kv_status_args(HEADER))
     etcd_alarms = [
         pb.AlarmMember(memberID=alarm.node_id, alarm=_ALARMS[alarm.kind])

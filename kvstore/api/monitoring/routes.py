@@ -28,7 +28,7 @@ class HttpPages:
         if request.method not in {"GET", "HEAD"}:
             if "origin" in request.headers:
                 # Otherwise any web site could change the keys of a developer's node at localhost.
-                raise HttpError(403, "web pages may not call this address")
+                raise HttpError(403, "requests from web pages (Origin header) are not allowed")
             if self.api is None:
                 raise HttpError(405, "this node keeps its data in etcd; call etcd's API there")
             return await self.api(request)

@@ -88,7 +88,7 @@ class EtcdOperations:
         }
         leaders = [at for at, state in states.items() if state.header.member_id == state.leader]
         if not leaders or not indices:
-            raise NodeError(kv.KV_NO_QUORUM, "the leader of etcd, or any other member, is missing")
+            raise NodeError(kv.KV_NO_QUORUM, "etcd has no leader, or no other member to take over")
         successor = call.arg.node_id or max(indices, key=indices.__getitem__)
         request = pb.MoveLeaderRequest(targetID=successor)
         await self._client.call(MOVE_LEADER, request, call.wait_deadline, endpoint=leaders[0])

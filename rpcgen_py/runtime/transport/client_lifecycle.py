@@ -303,7 +303,7 @@ class Lifecycle(Dialer, Generic[L]):
         if link is not self._link or link.is_closed or not self._settings.sockets.can_open:
             return
         if link.is_idle:
-            link.abort("the server was silent")
+            link.abort("the server stopped replying")
         else:
             self._retired = [*(older for older in self._retired if not older.is_closed), link]
             link.retire()

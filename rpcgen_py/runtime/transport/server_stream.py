@@ -111,7 +111,8 @@ class ServerStreamBase(ABC):
     def drop_incomplete(self) -> None:
         """Close the connection at once, because incomplete calls take too much memory."""
         log.warning(
-            "%s has the largest of too many incomplete calls: closing", self.connection.peer
+            "%s has the largest incomplete call, and buffers are full: closing",
+            self.connection.peer,
         )
         self.drop()
 

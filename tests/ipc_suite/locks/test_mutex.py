@@ -347,5 +347,5 @@ def test_wait_returns_after_notify_or_death(name: str, shared_data: memoryview) 
             time.sleep(0.001)
         assert was_killed(fork(wake)) == (wake is die)
         assert not was_killed(sleeper)
-    with pytest.raises(RuntimeError, match="hold it to notify others"):
+    with pytest.raises(RuntimeError, match="notify needs the lock"):
         condition.notify()

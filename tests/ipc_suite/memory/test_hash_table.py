@@ -203,7 +203,7 @@ def test_segment_is_removed_with_last_user() -> None:
     with SystemVSegment(name, 10) as first, SystemVSegment(name) as second:
         first.memory[:5] = b"hello"
         assert bytes(second.memory) == b"hello" + bytes(5)
-        with pytest.raises(ObjectExistsError, match="another size"):
+        with pytest.raises(ObjectExistsError, match="different size"):
             SystemVSegment(name, 11)
     first.close()
     assert is_unused_key("sysv-memory", first.key)

@@ -63,7 +63,7 @@ def test_import_needs_the_same_policy(guarded: Kvd) -> None:
     for policy, words, message in [
         (True, (AS_OPERATOR,), b"may have another one; export them again with --cluster-key-file"),
         (POLICY, (), b"to compare them, add --cluster-key-file"),
-        ("# other", (AS_OPERATOR,), b"another policy than this cluster"),
+        ("# other", (AS_OPERATOR,), b"policy differs from this cluster"),
     ]:
         result = import_(guarded, make_export(policy=policy), *words)
         assert (result.returncode, message in result.stderr) == (1, True), result.stderr

@@ -31,7 +31,7 @@ def test_output_to_link_or_pipe_of_another_user_is_refused(
             os.lchown(path, NOBODY, NOBODY)
             result = run(command(program), *words, path, cwd=ROOT, env=environment)
             assert result.returncode != 0
-            assert "another user's" in result.stderr
+            assert "belongs to another user" in result.stderr
     assert not (tmp_path / "victim").exists()
 
 

@@ -188,7 +188,7 @@ def test_turn_at_the_deadline_blames_the_calls_ahead() -> None:
     crowd.driver.now += TIMEOUT
     crowd.in_flight[0][0].close()
     crowd.wake_sleepers()
-    assert ["other calls of this store are ahead" in str(error) for error in crowd.errors] == [True]
+    assert ["timed out behind earlier calls" in str(error) for error in crowd.errors] == [True]
 
 
 def test_full_queue_does_not_delay_other_kinds() -> None:

@@ -202,7 +202,7 @@ def test_update_waits_only_for_same_keys(cluster: Cluster) -> None:
         first = pool.submit(store.update, ["a", "b"], slow)
         assert has_entered.wait(60)
         assert store.update("c", Counter()) == "1"
-        with pytest.raises(errors.DeadlineExceededError, match="other users of this store"):
+        with pytest.raises(errors.DeadlineExceededError, match="other threads or tasks"):
             store.update(["c", "b"], swap, timeout=0.1)
         assert store.update("c", Counter()) == "2"
         queued = [pool.submit(store.update, key, Counter()) for key in "abab"]

@@ -69,18 +69,18 @@ def test_changes_left_on_one_node_are_recovered(tmp_path: Path, crashes_as_leade
 
         assert within(READY_WITHIN, alarm)
         assert f"nodes {holder} and " in alarm()
-        assert "Remove no member" in alarm()
+        assert "Do not remove any member" in alarm()
         health = kvctl("health", server=majority)
         # Both nodes of the majority report the alarm.
         assert (health.returncode, health.stdout.count(b"alarm: lost changes")) == (1, 2)
         (advice,) = kvctl("health", server=nodes[holder].server).stdout.splitlines()[:1]
         assert b"is running, but there is no connection to it: nodes" in advice
-        assert b"Remove no member" in advice
+        assert b"Do not remove any member" in advice
         assert b"start them" not in advice
         # Clients of `holder` must not see a history that differs from the majority's.
         read = kvctl("--timeout=5", "get", "both", server=nodes[holder].server)
         assert read.stdout != b"lost\n"
-        assert "Remove no member" in nodes[holder].stop()
+        assert "Do not remove any member" in nodes[holder].stop()
 
         # Run the documented commands. In the example, `holder` is node 2 and is still running.
         text = section(page("disaster-recovery"), "## Acknowledged writes are missing")

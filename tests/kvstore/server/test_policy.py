@@ -72,7 +72,7 @@ def test_all_nodes_apply_policy(tmp_path: Path, file: Path) -> None:
                     assert node.properties()["policy_revision"] == str(operator.policy().revision)
                 with new.paused():
                     late = kvctl("policy", "set", str(file), server=first.server)
-                    warning = f"kvctl: node 4 at {new.server} does not follow it yet\n"
+                    warning = f"kvctl: node 4 at {new.server} does not enforce it yet\n"
                     assert (late.returncode, late.stderr.decode().endswith(warning)) == (0, True)
 
 
@@ -273,7 +273,7 @@ def test_missing_policy_is_reported(tmp_path: Path) -> None:
         assert b" none " in node.ctl("status", "-v")
         assert kvctl("policy", "show", server=node.server).returncode == 1
         unchanged = kvctl("policy", "edit", server=node.server, EDITOR="true")
-        assert unchanged.stderr == b"kvctl: you have changed nothing\n"
+        assert unchanged.stderr == b"kvctl: the policy is unchanged\n"
         assert may_put(node, "any")
         node.set_policy(APP)
         assert b"no policy" not in node.ctl("health")

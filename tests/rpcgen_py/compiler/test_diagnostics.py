@@ -127,9 +127,9 @@ def test_number_of_errors_is_limited() -> None:
             "a.x:2:1: a macro's arguments are too long",
         ),
         (
-            "macros with arguments",
+            "function-like macros",
             "#define f(a) a\n" + "const A = f(1);\n" * 9_000,
-            "a.x:1:1: macros with arguments are used too often",
+            "a.x:1:1: too many expansions of function-like macros",
         ),
         (
             "undefined names",

@@ -159,7 +159,7 @@ def test_exhausted_stack_raises_xdr_error(lists: ModuleType) -> None:
             lists.unpack_tree(data, 0, len(data))
 
     depth = len(_frames())
-    with pytest.raises(XdrError, match=r"nested too deeply for the rest of the stack"):
+    with pytest.raises(XdrError, match=r"nested too deeply for Python's recursion limit"):
         unpack_at_depth(sys.getrecursionlimit() - depth - 60)  # the tree needs 200 more frames
 
 

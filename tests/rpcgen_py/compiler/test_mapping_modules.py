@@ -148,7 +148,7 @@ def test_deep_recursion_through_modules_is_rejected(tmp_path: Path) -> None:
             with pytest.raises(XdrError, match=r"other\.other.*: the data ends inside this value"):
                 left.unpack_lnode(data, 0, len(data))
         data = two_nodes * 5000
-        with pytest.raises(XdrError, match=r"nested too deeply for the rest of the stack$"):
+        with pytest.raises(XdrError, match=r"nested too deeply for Python's recursion limit$"):
             left.unpack_lnode(data, 0, len(data))
 
 

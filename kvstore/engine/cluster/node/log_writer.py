@@ -358,7 +358,7 @@ class LogWriter(LogQueue):
                 start, slowness = self._write_start, self.slowness()
                 if start is not None and start != logged and slowness:
                     logged = start
-                    log.warning("the disk hangs, and this node with it: %s", slowness)
+                    log.warning("this node is stalled because its disk hangs: %s", slowness)
 
     def _prepare_segments(self) -> None:
         while True:

@@ -104,7 +104,7 @@ def _continue_read(
     if call.cancelled():
         future.set_exception(disconnect_error())
     elif call.wait_deadline <= future.get_loop().time():
-        activity = "the range was read; ask for fewer keys"
+        activity = "reading the range; ask for fewer keys"
         future.set_exception(deadline_error(activity, changes=False))
     else:
         try:

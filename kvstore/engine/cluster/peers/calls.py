@@ -125,7 +125,7 @@ class MemberCalls:
         if connection is None:
             raise NotSentError(f"node {to} cannot be reached: {channel.problem}")
         if len(arguments) >= _MIN_LARGE_CALL and connection.unsent > self._max_unsent:
-            raise NotSentError(f"node {to} receives calls slowly")
+            raise NotSentError(f"node {to} is not keeping up with calls")
         call = _forwarded_call(program_number, procedure_number, arguments, seconds)
         pending = connection.start_call(_FORWARD, call, partial(_pass_results, to, callback))
         return partial(connection.abandon, pending)

@@ -412,7 +412,7 @@ class HandshakeRules:
             if hello.cluster_id:
                 return ACCEPTED
             return HandshakeResult(
-                raft.HELLO_WAIT, f"node {hello.node} is being written into the log"
+                raft.HELLO_WAIT, f"node {hello.node} is still being added to the cluster"
             )
         if is_connected or member.address != hello.address:
             # The member may be healthy, so this message must not suggest its removal.
@@ -439,8 +439,8 @@ class HandshakeRules:
         message = (
             f"nodes {hello.node} and {self.local_info.node} have different changes after revision "
             f"{divergence.revision}: a node has lost some, for example because it ran on an old "
-            "copy of its data directory. Remove no member and no directory; kvctl repair joins "
-            "the changes"
+            "copy of its data directory. Do not remove any member or directory; kvctl repair "
+            "merges the changes"
         )
         self.diverged_members[hello.node] = message
         return HandshakeResult(raft.HELLO_CONFLICT, message)

@@ -180,7 +180,7 @@ class Maintenance:
         is_overdue = now - self._progressed_at > STALL_NS
         reason = (self._slow_disk() or self._no_space()) if is_overdue else ""
         if reason and not replica.cluster_view.stall_reason:
-            log.warning("this node cannot apply changes, and sends watches elsewhere: %s", reason)
+            log.warning("this node cannot apply writes, so it redirects watches: %s", reason)
         replica.cluster_view.stall_reason = reason
 
     def stop(self) -> None:

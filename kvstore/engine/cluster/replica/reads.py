@@ -312,9 +312,9 @@ class ReadCoordinator:
         if read.max_age_ms is not None:
             age_ms = self._age_ms()
             age = "unknown" if age_ms == kv.KV_AGE_UNKNOWN else f"{age_ms} ms"
-            return stale_error(f"this node reaches no leader, and the age of its state is {age}")
+            return stale_error(f"this node cannot reach a leader, and the age of its data is {age}")
         return self._view.timeout_error(
-            "the read waited", executed=kv.KV_EXECUTED_NO, is_change=False
+            "the read was waiting", executed=kv.KV_EXECUTED_NO, is_change=False
         )
 
     def reject_all(self, error: NodeError) -> None:

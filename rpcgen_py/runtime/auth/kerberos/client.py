@@ -143,7 +143,7 @@ class GssSession:
                 # Only the real server can compute this checksum.
                 context.protection.check(result.seq_window.to_bytes(4), token_call.checksum)
                 return context
-        raise CredentialsError(f"{self._server}: the server did not prove who it is")
+        raise CredentialsError(f"{self._server}: the server failed to authenticate")
 
     def _next_token(
         self, context: raw.SecurityContext | None, token: bytes | None

@@ -110,7 +110,7 @@ class Acceptor:
         if proc not in _CONTEXT_PROCS or service not in _SERVICES:
             return self._accept_token(call, peer)
         if service < self._min_service and proc == DATA:
-            log.warning("rejected %s: it protects its data less than required", peer)
+            log.warning("rejected %s: its protection level is below the minimum", peer)
             raise AuthError(AuthStat.AUTH_TOOWEAK)
         context = self._contexts.get(handle)
         if context is None or not context.complete or flavor != RPCSEC_GSS:

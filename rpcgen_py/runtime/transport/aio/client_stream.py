@@ -162,7 +162,7 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
             if self._must_connect:
                 if lost_connections == _MAX_LOST_CONNECTIONS:
                     raise ConnectError(
-                        f"{address}: every new connection is lost at once: {self._end_reason}"
+                        f"{address}: every new connection drops immediately: {self._end_reason}"
                     )
                 await self._await_connection(deadline)
                 lost_connections += self._link is None
@@ -210,7 +210,7 @@ class AsyncStreamConnection(Lifecycle[AsyncLink], AsyncDialer):
                 await result_of(on_connect())
         except TimeoutError:
             if timeout.expired():
-                raise ReplyTimeout("it did not end in time") from None
+                raise ReplyTimeout("it did not finish in time") from None
             raise
         except asyncio.CancelledError as error:
             if task is None or task.cancelling():

@@ -293,7 +293,7 @@ class AsyncLink(ClientProtocol, LinkBase):
         super().retire()
         self._is_retired = True
         self._advance()
-        self._on_end(self, "the server was silent, or has moved")
+        self._on_end(self, "the server stopped replying, or has moved")
 
     def after_fork(self) -> None:
         self._socket.close()  # closing the transport would affect the parent's loop and selector

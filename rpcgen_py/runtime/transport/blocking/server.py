@@ -236,7 +236,7 @@ class Server:
         require_threads("an RPC server")
         with self._state_lock:
             if self._pid or self._stopper:
-                raise RuntimeError("this server was started already")
+                raise RuntimeError("this server has already been started")
             for listener in self._listeners:
                 listener.claim_datagrams()
             self._wake_receiver, self._wake_sender = socket.socketpair()

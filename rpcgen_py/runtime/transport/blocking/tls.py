@@ -85,7 +85,7 @@ class TlsSocket(socket.socket):
         """
         self._unsent = self._unsent[_send(self, self._unsent, DONT_WAIT) :]
         if self._unsent:
-            raise BlockingIOError(errno.EAGAIN, "the peer does not read")
+            raise BlockingIOError(errno.EAGAIN, "the peer is not reading")
 
     def recv(self, size: int, flags: int = 0, /) -> bytes:
         """Receive and decrypt data."""

@@ -272,7 +272,7 @@ def test_loopback_of_other_host_is_rejected(bare_host: Path) -> None:
         )
     with (
         hosting(NullService(SERVICE), at=registered_address),
-        pytest.raises(ConnectError, match="not the one that was asked"),
+        pytest.raises(ConnectError, match="the server is remote"),
     ):
         find_reachable_address(registered_address, UNREACHABLE, SERVICE, timeout=1)
 

@@ -203,7 +203,7 @@ def _fills_lease(request: Any, ask_etcd: AskEtcd) -> bool:
 
 CAUSES: dict[str, Callable[[Any, AskEtcd], bool]] = {
     "request is too large": _is_too_large,
-    "the change reads more than 10000 keys": _meets_many_keys,
+    "the write reads more than 10000 keys": _meets_many_keys,
     "do not fit into a reply": _meets_many_bytes,
     "does not fit into a reply": _meets_many_bytes,
     "result would be over": _meets_many_bytes,

@@ -170,7 +170,7 @@ async def test_abandoned_calls_do_not_pile_up(members: MemberPair) -> None:
     def forward_and_abandon(arguments: bytes) -> None:
         calls.forward(2, FORWARDED_PROGRAM, 6, arguments, 60, lambda _: None)()
 
-    with pytest.raises(NotSentError, match="receives calls slowly"):  # noqa: PT012
+    with pytest.raises(NotSentError, match="is not keeping up with calls"):  # noqa: PT012
         for _ in range(50):
             forward_and_abandon(bytes(4_000_000))
     forward_and_abandon(b"small")

@@ -266,7 +266,7 @@ def test_encrypted_secret_key_needs_password(password: str, tmp_path: Path) -> N
     )
     keys = DhKeys.read(file, ALICE, password)
     assert keys == (ALICE, int(SECRET, 16), dict.fromkeys((BOB, ALICE), int(PUBLIC, 16)))
-    with pytest.raises(CredentialsError, match=f"{ALICE} has another password"):
+    with pytest.raises(CredentialsError, match=f"{ALICE} cannot be decrypted with this password"):
         DhKeys.read(file, ALICE, "wrong")
     with pytest.raises(CredentialsError, match="pass its password"):
         DhKeys.read(file, ALICE)
@@ -426,7 +426,7 @@ def test_client_rejects_server_without_key(keys: PeerKeys) -> None:
     verifier = accept(server, first.protect(CALL, args=b""))
     second.protect(CALL, args=b"")
     for wrong in (verifier, b"", bytes(12), b"1"):
-        with pytest.raises(BadReplyError, match=f"not proved to be {CALC}"):
+        with pytest.raises(BadReplyError, match=f"failed to authenticate as {CALC}"):
             second.open(wrong, reply_data=b"")
     first.open(verifier, reply_data=b"")
 

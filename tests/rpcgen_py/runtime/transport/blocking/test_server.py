@@ -170,7 +170,7 @@ def test_handler_can_stop_server() -> None:
         running = in_thread(server.serve_forever)
         assert invoke(client, ECHO, b"bye") == b"bye"
         running.result(20)
-    with pytest.raises(RuntimeError, match="started already"):
+    with pytest.raises(RuntimeError, match="already been started"):
         server.start()
 
 
