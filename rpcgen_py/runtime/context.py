@@ -75,7 +75,7 @@ class Context(Protocol):
         """
 
     def cancelled(self) -> bool:
-        """Return whether the caller has stopped waiting for the reply."""
+        """Return whether the caller has disconnected, which a server cannot tell over UDP."""
 
     def on_cancel(self, callback: Callable[[], object]) -> None:
         """Call `callback` once if the caller disconnects, or the server stops, before the reply.
