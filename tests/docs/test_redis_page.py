@@ -69,6 +69,34 @@ def test_table_of_redis_commands(shell: Terminal) -> None:
     assert shell.type("kvctl put colour --ignore-value --ttl 60")[0] == 0
 
 
+def test_table_of_redis_py_calls(tmp_path: Path, redis_port: int) -> None:
+    redis = pytest.importorskip("redis", reason="needs redis-py")
+    pairs = re.findall(r"^\| `(r\.[^`]+)` \| `([^`]+)`", REDIS, re.MULTILINE)
+    assert len(pairs) == 6
+    with (
+        redis.Redis(port=redis_port) as old,
+        Kvd(tmp_path) as node,
+        kvstore.connect(node.server) as new,
+    ):
+        for redis_call, store_call in pairs:
+            expected = eval(redis_call, {"r": old})  # noqa: S307
+            result = eval(store_call, {"store": new})  # noqa: S307
+            assert isinstance(result, kvstore.PutResult) or result == expected, store_call
+            items = {item.key: (item.value, item.lease != 0) for item in new.range(prefix="")}
+            assert items == {key: (old.get(key), old.ttl(key) > 0) for key in old.scan_iter()}
+
+
+def test_redis_py_and_store_print_the_same(tmp_path: Path, redis_port: int) -> None:
+    pytest.importorskip("redis", reason="needs redis-py")
+    (program,) = blocks(section(REDIS, "## From redis-py"), "python")
+    program = program.replace("Redis()", f"Redis(port={redis_port})")
+    with Kvd(tmp_path) as node:
+        result = python(program.replace("localhost:9001", node.server))
+    assert (result.returncode, result.stderr) == (0, "")
+    lines = result.stdout.splitlines()
+    assert lines[::2] == lines[1::2] == re.findall(r"^# -> (.*)$", program, re.MULTILINE)
+
+
 def test_migration_from_redis(tmp_path: Path, redis_port: int) -> None:
     redis = pytest.importorskip("redis", reason="needs redis-py")
     values = {
