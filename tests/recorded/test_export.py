@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.data_files import read_file
-from kvstore.cli.output import as_json
+from kvstore.json_fields import as_json
 from tests.recorded.cluster import POLICY, load_history
 from tests.recorded.versions import for_each_version
 

@@ -1,0 +1,42 @@
+"""The parts of their JSON that kvctl and the status page have in common."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kvstore._generated.admin import admin_changes_ok
+
+ROLES: Final = ("follower", "candidate", "leader", "learner")
+"""Role names, indexed by their numbers in kv.x."""
+
+
+def as_json(data: bytes) -> str | dict[str, str]:
+    """Convert bytes to a JSON value: a string if valid UTF-8, else `{"base64": …}`."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        from base64 import b64encode
+
+        return {"base64": b64encode(data).decode()}
+
+
+def write_rate_fields(rates: admin_changes_ok, convert: Callable[[bytes], Any]) -> dict[str, Any]:
+    """Return a node's write rates, with `convert` applied to namespaces and prefixes."""
+    from msgspec import structs
+
+    return {
+        "callers": [structs.asdict(caller) for caller in rates.callers],
+        "keys": [
+            {
+                "namespace": convert(row.name_space),
+                "prefix": convert(row.prefix),
+                "changes_per_second": row.changes_per_second,
+                "bytes_per_second": row.bytes_per_second,
+            }
+            for row in rates.keys
+        ],
+        "hidden_per_second": rates.hidden_per_second,
+    }
