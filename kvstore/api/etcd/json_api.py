@@ -66,7 +66,6 @@ _HTTP_STATUSES: Final = {
     GrpcCode.FAILED_PRECONDITION: 400,
     GrpcCode.OUT_OF_RANGE: 400,
     GrpcCode.UNIMPLEMENTED: 501,
-    GrpcCode.INTERNAL: 500,
     GrpcCode.UNAVAILABLE: 503,
     GrpcCode.UNAUTHENTICATED: 401,
 }
