@@ -1,4 +1,4 @@
-"""All exceptions of clients, servers and codecs. docs/rpc/services.md explains them."""
+"""All exceptions of clients, servers and codecs. docs/rpc/services.md has the common ones."""
 
 from __future__ import annotations
 
