@@ -211,6 +211,7 @@ class Server:
             datagrams = ThreadedDatagrams(listener, self._core, self._limits, self._max_workers)
             self._datagrams.append(datagrams)
             if self._pid:
+                listener.claim_datagrams()
                 datagrams.start()
         else:
             listener.socket.setblocking(False)
