@@ -60,7 +60,7 @@ def parse_peers(text: str) -> dict[str, int]:
         if separator and not (
             node_id.isascii() and node_id.isdecimal() and 0 < int(node_id) < 1 << 63
         ):
-            raise ValueError(f"{peer[:80]!r}: the node id must be 1 or more")
+            raise ValueError(f"{peer[:80]!r}: the node id must be a positive 63-bit integer")
         address = parse_address(location)
         if address.transport != "tcp" or not (address.host and address.port):
             raise ValueError(f"{peer[:80]!r} is not HOST:PORT or ID@HOST:PORT")

@@ -139,7 +139,7 @@ def report_infinite(graph: Graph, positions: Mapping[_Key, Position], report: Re
         ):
             key = min(component, key=lambda key: positions[key].offset)
             _, name = key
-            message = f"'{name}' is defined in terms of itself; wrap it in a struct"
+            message = f"'{name}' is defined in terms of itself; recursion needs a struct"
             report.add(positions[key], message)
         finite.update(component)  # avoid cascading errors in types that contain these
 
