@@ -51,7 +51,7 @@ def check_target(
         problems.append(f"{problem}; to import anyway, add --ignore-policy")
     if revision < needed_revision and not options.allow_lower_revisions:
         problems.append(
-            f"revisions and fencing numbers would go back from {needed_revision} to {revision}; "
+            f"revisions and fencing tokens would go back from {needed_revision} to {revision}; "
             "raise this cluster's revision with the snapshot restore of kvctl or etcdutl, and "
             f"--bump-revision={needed_revision + REVISION_MARGIN} (the steps are under 'Migration' "
             "in docs/operations/etcd.md); if no program remembers the old numbers, add "

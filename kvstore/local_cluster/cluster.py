@@ -148,7 +148,7 @@ def start(
             if not directory.certificates.exists():  # try what any user can try
                 with suppress(KvError), connect([node.address for node in nodes]) as store:
                     list(store.range(prefix="", limit=1, keys_only=True))
-                    report("every local user can read this cluster; --tls makes it private")
+                    report("every local user can read and write keys; --tls prevents that")
             on_failure.pop_all()
         return nodes
 
