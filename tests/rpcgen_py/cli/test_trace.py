@@ -275,7 +275,7 @@ def test_connections_wait_for_free_descriptors(tmp_path: Path) -> None:
 
         assert within(READY_WITHIN, is_forwarded)
         _, _, err = trace.stop()
-    assert "clients have to wait: Too many open files; see ulimit -n\n" in err
+    assert "cannot accept more clients: Too many open files; see ulimit -n\n" in err
     assert "Traceback" not in err
 
 
