@@ -8,7 +8,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -194,14 +194,24 @@ def test_reserved_source_port_without_privilege(transport: str, connect: Connect
     assert excinfo.value.executed == "no"
 
 
+def can_bind(port: int) -> bool:
+    with socket.socket() as sock, suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind(("", port))
+        return True
+    return False
+
+
 @needs_root
 @over_tcp_and_udp
 def test_blacklisted_ports_are_skipped(
     transport: str, connect: Connecting, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Allow only a few source ports. TIME_WAIT blocks a port for one destination only."""
-    free_ports = {900, 901, 902}
     candidates = range(665, 1024)  # the reserved ports that clients try
+    # The C clients of other tests take runs of these ports, and block each one for a minute.
+    unused_ports = list(filter(can_bind, candidates))
+    free_ports = {unused_ports[0], unused_ports[len(unused_ports) // 2], unused_ports[-1]}
     service_ports = [port for port in candidates if port not in free_ports]
     lines = "".join(f"{port} # a service\n" for port in service_ports)
     (tmp_path / "blacklist").write_text(f"#\n# Services\n\n{lines}")
