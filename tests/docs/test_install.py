@@ -87,11 +87,14 @@ def test_program_is_shipped_with_generated_module(tmp_path: Path) -> None:
         assert result.stdout.splitlines()[-1] == f"operands(a=5, b=3) {packages / 'rpcgen_py'}"
 
 
-def test_python_without_pip_names_package_to_install(tmp_path: Path) -> None:
+@pytest.mark.parametrize("index", ["", "no-url", "file:///missing", "http://ann:secret@127.0.0.1"])
+def test_python_without_pip_names_package_to_install(tmp_path: Path, index: str) -> None:
     """-S hides an installed pip, and the two variables hide the wheels."""
     script = "import make_venv as m; m.BUNDLED = m.DISTRIBUTION_WHEELS = m.Path(); m.main()"
-    environment = os.environ | {"PYTHONPATH": str(PROJECT / ".ci"), "PIP_INDEX_URL": ""}
+    environment = os.environ | {"PYTHONPATH": str(PROJECT / ".ci"), "PIP_INDEX_URL": index}
     result = run(sys.executable, "-SBc", script, "venv", cwd=tmp_path, env=environment)
     assert result.returncode == 1
-    assert "has no pip; install the package python3-venv" in result.stderr
+    problem = "cannot download pip" if index else "has no pip"
+    assert f"{problem}; install the package python3-venv" in result.stderr
+    assert "secret" not in result.stderr
     assert list(tmp_path.iterdir()) == []
