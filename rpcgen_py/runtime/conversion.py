@@ -1,12 +1,15 @@
-"""Conversion of values that users pass for arrays and characters.
+"""Conversion of values that users pass for arrays, characters and bools.
 
 Generated classes store an array as a tuple, and an array of `char` as `bytes`. Their constructors
 also accept lists and strings, and convert them with these functions. That way, the value you send
-compares equal to the value that the other side decodes.
+compares equal to the value that the other side decodes. Encoders call the same functions, so that
+an argument or a result accepts exactly what a field does.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import force_setattr
@@ -22,13 +25,39 @@ _SIGNS: Final = bytes(128) + b"\xff" * 128
 """A `bytes.translate` table that maps each `char` to its sign-extension byte."""
 
 
+_NOT_SEQUENCES: Final = {
+    str: "for one element, write [value]",
+    bytes | bytearray: "for one element, write [value], and for the bytes' numbers, list(value)",
+    set | frozenset: "a set has no order, so write sorted(value)",
+    Mapping: "write list(value) for its keys, or value.values()",
+}
+"""The types that Python iterates over although they are rarely meant as an array, with advice."""
+
+
+def describe_mismatch(expected: str, value: object, advice: str = "") -> str:
+    """Return the error message for a value of the wrong type."""
+    if isinstance(value, CoroutineType):
+        return f"expected {expected}, not a coroutine; write await {value.__name__}(...)"
+    if isinstance(value, type):
+        return f"expected {expected}, not a class; write {value.__name__}(...)"
+    return f"expected {expected}, not {value!r:.40}{'; ' if advice else ''}{advice}"
+
+
+def to_bool(value: Any) -> bool:
+    """Convert True, False, 0 or 1, also of NumPy's types, to a bool. Raises `XdrError`."""
+    number = value.tolist() if hasattr(type(value), "tolist") else value
+    if type(number) not in {bool, int} or number not in {0, 1}:
+        raise XdrError(describe_mismatch("True or False", value))
+    return bool(number)
+
+
 def chars_to_bytes(value: str | bytes | Iterable[int], encoding: str = "utf-8") -> bytes:
     """Convert a string, or numbers from -128 to 255, to bytes."""
-    if isinstance(value, bytes):
-        return value
+    if isinstance(value, bytes | bytearray):
+        return bytes(value)
     if isinstance(value, str):
         return value.encode(encoding, "surrogateescape")
-    return bytes([item + 256 if -128 <= item < 0 else item for item in value])
+    return bytes([item + 256 if -128 <= item < 0 else item for item in to_tuple(value)])
 
 
 def unencodable(error: UnicodeEncodeError, encoding: str) -> str:
@@ -49,7 +78,7 @@ def to_chars(value: Any, size: int, encoding: str = "utf-8") -> bytes:
     except UnicodeEncodeError as error:
         raise XdrError(unencodable(error, encoding)) from None
     except (TypeError, ValueError):
-        raise XdrError(f"expected bytes or a str, not {value!r:.40}") from None
+        raise XdrError(describe_mismatch("bytes or a str", value)) from None
 
 
 def to_char(value: Any, encoding: str = "utf-8", *, signed: bool) -> int:
@@ -71,11 +100,15 @@ def text_of(chars: bytes, encoding: str = "utf-8") -> str:
 
 
 def to_tuple(items: Any, convert: Callable[[Any], Any] | None = None) -> tuple[Any, ...]:
-    """Convert a collection to a tuple, and each item with `convert`. Raises `XdrError`."""
-    if isinstance(items, str) or not hasattr(items, "__iter__"):
-        raise XdrError(f"expected a sequence, not {items!r:.40}")
-    if hasattr(items, "tolist"):  # a numpy array, whose items are not Python numbers
-        items = items.tolist()
+    """Convert an ordered iterable to a tuple, and each item with `convert`. Raises `XdrError`."""
+    if type(items) not in {list, tuple}:
+        if hasattr(type(items), "tolist"):  # a NumPy array, whose items are not Python numbers
+            items = items.tolist()
+        for kind, advice in _NOT_SEQUENCES.items():
+            if isinstance(items, kind):
+                raise XdrError(describe_mismatch("a sequence", items, advice))
+        if isinstance(items, type) or not hasattr(items, "__iter__"):
+            raise XdrError(describe_mismatch("a sequence", items))
     return tuple(items if convert is None else map(convert, items))
 
 

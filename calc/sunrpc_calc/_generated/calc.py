@@ -138,7 +138,7 @@ def pack_answer(value: answer, limit: int = _rt.DEFAULT_LIMIT) -> bytes:
             return _pack_i(2)
         if kind is answer_default:
             try:
-                message = arm.message.encode()
+                message = str.encode(arm.message)
             except UnicodeEncodeError:
                 message = arm.message.encode("utf-8", "surrogateescape")
             message_length = len(message)

@@ -133,7 +133,7 @@ def pack_authdh_cred(value: authdh_cred, limit: int = _rt.DEFAULT_LIMIT) -> byte
         if kind is authdh_cred_ADN_FULLNAME:
             fullname = arm.fullname
             try:
-                name = fullname.name.encode()
+                name = str.encode(fullname.name)
             except UnicodeEncodeError:
                 name = fullname.name.encode("utf-8", "surrogateescape")
             name_length = len(name)

@@ -126,11 +126,13 @@ class authsys_parms(msgspec.Struct, frozen=True, gc=False):
     def to_xdr(self, limit: int = _rt.DEFAULT_LIMIT) -> bytes:
         try:
             try:
-                machinename = self.machinename.encode()
+                machinename = str.encode(self.machinename)
             except UnicodeEncodeError:
                 machinename = self.machinename.encode("utf-8", "surrogateescape")
             machinename_length = len(machinename)
             gids = self.gids
+            if gids.__class__ is not tuple:
+                gids = _rt.to_tuple(gids)
             gids_count = len(gids)
             head = _pack_2I_ns_3I_255[machinename_length](self.stamp, machinename_length,
                     machinename, self.uid, self.gid, gids_count)
@@ -294,7 +296,7 @@ class rpc_msg(msgspec.Struct, frozen=True, gc=False):
                                 body3_length, body3, 2, mismatch.low, mismatch.high)
                     if kind3 is accepted_data_default:
                         return _pack_I2i2I_ns_i_400[body3_length](self.xid, 1, 0, verf2.flavor,
-                                body3_length, body3, _accept_stat_of[arm3.stat])
+                                body3_length, body3, _accept_stat_of[arm3.stat.__index__()])
                     raise ValueError
                 if kind2 is reply_body_MSG_DENIED:
                     arm4: typing.Any = arm2.rreply
@@ -423,7 +425,7 @@ def pack_msg_body(value: msg_body, limit: int = _rt.DEFAULT_LIMIT) -> bytes:
                             body3, 2, mismatch.low, mismatch.high)
                 if kind3 is accepted_data_default:
                     return _pack_2i2I_ns_i_400[body3_length](1, 0, verf2.flavor, body3_length,
-                            body3, _accept_stat_of[arm3.stat])
+                            body3, _accept_stat_of[arm3.stat.__index__()])
                 raise ValueError
             if kind2 is reply_body_MSG_DENIED:
                 arm4: typing.Any = arm2.rreply

@@ -14,7 +14,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from rpcgen_py import xdr_types as xdr
-from rpcgen_py.runtime.conversion import to_char
+from rpcgen_py.runtime.conversion import describe_mismatch, to_char
 from rpcgen_py.runtime.errors import XdrError
 from rpcgen_py.runtime.xdr import MAX_DEPTH, MAX_EMPTY
 
@@ -104,7 +104,7 @@ def problem(
 
 def mismatch(expected: str, value: object, path: Path) -> XdrError:
     """Return the error for a value of the wrong kind."""
-    return problem(f"expected {expected}, not {value!r:.40}", path)
+    return problem(describe_mismatch(expected, value), path)
 
 
 def run_walk(walk: Walk) -> Any:
