@@ -7,8 +7,25 @@ from typing import Any
 
 import pytest
 
-from rpcgen_py import AUTH_SYS, AsyncServer, AuthSys, ChannelServer, Hook, Server, connect
-from rpcgen_py.errors import AuthError, AuthStat, ProcedureUnavailableError, RemoteSystemError
+from rpcgen_py import (
+    AUTH_SYS,
+    AsyncServer,
+    AuthError,
+    AuthStat,
+    AuthSys,
+    ChannelServer,
+    Hook,
+    Server,
+    connect,
+)
+from rpcgen_py.errors import (
+    GarbageArgumentsError,
+    ProcedureUnavailableError,
+    ProgramMismatchError,
+    RemoteSystemError,
+    RpcError,
+    XdrError,
+)
 from rpcgen_py.testing import connect_to
 from sunrpc_calc._generated.calc import CALC_V1AsyncServer, CALC_V1Client, CALC_V1Server, operands
 from tests.rpcgen_py.runtime.transport.harness import hosting
@@ -60,6 +77,75 @@ def test_faulty_handler_is_explained(caplog: pytest.LogCaptureFixture) -> None:
         with pytest.raises(ProcedureUnavailableError):
             client.SUBTRACT(operands(5, 3))
     assert "MULTIPLY must return the type" in caplog.text
+
+
+DOOR = "program DOOR { version V { bool LOGIN(void) = 1; void SAVE(void) = 2; } = 1; } = 1;"
+
+
+@pytest.mark.logs_traceback("write await forgotten")
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+@pytest.mark.parametrize("name", ["LOGIN", "SAVE"])
+def test_coroutine_is_not_a_result(compile_text: Any, kind: str, name: str) -> None:
+    async def forgotten() -> bool:
+        return False
+
+    async def without_await(*_: object) -> Any:
+        return forgotten()
+
+    door = compile_text(DOOR)
+    handler = door.VServer()
+    setattr(handler, name, without_await if kind == "asyncio" else lambda _: forgotten())
+    with (
+        hosting(handler, kind=kind) as address,
+        door.VClient(address) as client,
+        pytest.raises(RemoteSystemError),
+    ):
+        getattr(client, name)()
+
+
+class NotYoursError(AuthError):
+    def __init__(self) -> None:
+        """Forget to call the base class."""
+
+
+REFUSALS: list[tuple[Any, type[RpcError], int | None]] = [
+    *(
+        (error, AuthError, AuthStat.AUTH_TOOWEAK)
+        for error in (AuthError, NotYoursError, *map(AuthError, ["not yours", None, -1, 2**32]))
+    ),
+    (AuthError(AuthStat.AUTH_BADCRED, "not yours"), AuthError, AuthStat.AUTH_BADCRED),
+    (GarbageArgumentsError("negative"), GarbageArgumentsError, None),
+    (ProcedureUnavailableError("not today"), ProcedureUnavailableError, None),
+    (RemoteSystemError("disk full"), RemoteSystemError, None),
+    (ProgramMismatchError("low", "high"), RemoteSystemError, None),
+    (XdrError("invalid"), RemoteSystemError, None),
+]
+"""What is raised, and the class and `stat` of the error that the caller gets."""
+
+
+@pytest.mark.logs_traceback("ProgramMismatchError|XdrError")
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+@pytest.mark.parametrize("transport", ["tcp", "udp"])
+@pytest.mark.parametrize("in_hook", [False, True])
+def test_every_refusal_gets_a_reply(kind: str, transport: str, in_hook: bool) -> None:
+    class Refuser(CALC_V1Server, Hook):
+        def ADD(self, arg: object, context: object) -> int:
+            if in_hook:
+                return 0
+            raise refusal
+
+        def before(self, call: object) -> None:
+            raise refusal
+
+    options: dict[str, Any] = {"hooks": [Refuser()]} if in_hook else {}
+    with (
+        hosting(Refuser(), at=f"{transport}://127.0.0.1:0", kind=kind, **options) as address,
+        CALC_V1Client(address) as client,
+    ):
+        for refusal, expected, stat in REFUSALS[: -1 if in_hook else None]:
+            with pytest.raises(expected) as raised:
+                client.ADD(operands(5, 3))
+            assert getattr(raised.value, "stat", None) == stat, refusal
 
 
 def test_client_rejects_hook_class() -> None:
