@@ -174,11 +174,11 @@ class _AdjustedCaller:
             self._changes["program"] = program
         if auth is not None:
             self._changes["header"] = auth.header()
-        self._adjusted: dict[Procedure[..., Any], Procedure[..., Any]] = {}
+        self._adjusted: dict[str, Procedure[..., Any]] = {}  # by name, as a stub has one version
 
     def call(self, procedure: Procedure[..., Any], args: bytes, timeout: float | None) -> Any:
         """Call the adjusted procedure. With an async caller, return an awaitable."""
-        adjusted = self._adjusted.get(procedure)
+        adjusted = self._adjusted.get(procedure.name)
         if adjusted is None:
-            adjusted = self._adjusted[procedure] = replace(procedure, **self._changes)
+            adjusted = self._adjusted[procedure.name] = replace(procedure, **self._changes)
         return self._call(adjusted, args, timeout)

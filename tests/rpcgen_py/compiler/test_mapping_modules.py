@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from rpcgen_py.runtime.client_core import ClientCore
 from rpcgen_py.runtime.errors import XdrError
+from rpcgen_py.runtime.record_marking import SplitPoint, SplitRecord
 from tests.rpcgen_py.compiler.compiling import (
     covers_mapping_rows,
     documented_rows,
@@ -82,6 +84,29 @@ def test_external_type_uses_codecs_of_its_module(tmp_path: Path) -> None:
         assert user.user.from_xdr(value.to_xdr()) == value
         with pytest.raises(XdrError, match=r"^all\[1\]\.second: too late$"):
             user.user(stamp(3), (stamp(4), stamp(256))).to_xdr()
+
+
+@pytest.mark.parametrize("result", ["blob", "picture", "opaque<>"])
+def test_only_generated_code_gets_a_split_record(tmp_path: Path, result: str) -> None:
+    directory = new_package(tmp_path)
+    sources = {"service.x": f"program P {{ version V {{ {result} GET(void) = 1; }} = 1; }} = 1;"}
+    is_external = result != "opaque<>"
+    if is_external:
+        sources["types.x"] = "struct picture { blob pixels; };"
+    externals = {"blob": f"{directory.name}.c_only.Blob"} if is_external else {}
+    write_package(directory, sources, externals=externals)
+    (directory / "c_only.py").write_text(
+        "Blob = bytes\n"
+        "def pack_Blob(value, limit=0): return value\n"
+        "def unpack_Blob(data, offset, end, limit=0):\n"
+        "    return bytes(memoryview(data)[offset + 4 : end]), end\n"
+    )
+    with import_modules(directory, ["service"]) as (service,):
+        rest = b"all of it..."
+        record = SplitRecord(len(rest).to_bytes(4), rest, SplitPoint())
+        value = ClientCore().unpack(service.V.GET, record, 0, 4 + len(rest))
+        assert getattr(value, "pixels", value) == rest
+        assert is_external or value is rest  # no copy
 
 
 @covers_mapping_rows("`struct T` with `--external T=module.Class`")

@@ -157,7 +157,7 @@ class Loopback:
 
     def __init__(self, handler: Any) -> None:
         self.methods = {
-            procedure: getattr(handler, name) for procedure, name in handler.procedure_methods
+            procedure.name: getattr(handler, name) for procedure, name in handler.procedure_methods
         }
         self.timeouts: list[float | None] = []
         self.closed = False
@@ -166,7 +166,7 @@ class Loopback:
         self.timeouts.append(timeout)
         values, end = procedure.unpack_args(args, 0, len(args), self.limit)
         assert end == len(args)
-        packed = procedure.pack_result(self.methods[procedure](*values, context=None))
+        packed = procedure.pack_result(self.methods[procedure.name](*values, context=None))
         result, end = procedure.unpack_result(packed, 0, len(packed), self.limit)
         assert end == len(packed)
         return result
@@ -179,7 +179,7 @@ class AsyncLoopback(Loopback):
     async def call(self, procedure: Procedure[..., Any], args: bytes, timeout: float | None) -> Any:  # type: ignore[override]  # noqa: ASYNC109 (required by the protocol)
         self.timeouts.append(timeout)
         values, _ = procedure.unpack_args(args, 0, len(args), self.limit)
-        packed = procedure.pack_result(await self.methods[procedure](*values, context=None))
+        packed = procedure.pack_result(await self.methods[procedure.name](*values, context=None))
         result, _ = procedure.unpack_result(packed, 0, len(packed), self.limit)
         return result
 

@@ -12,7 +12,14 @@ from rpcgen_py import AsyncServer, AuthNone, AuthSys, Hook, Server, connect, req
 from rpcgen_py.errors import AuthError, AuthStat
 from rpcgen_py.runtime._generated.rpc_msg import auth_stat
 from rpcgen_py.testing import connect_to
-from sunrpc_calc._generated.calc import CALC_V1Client, CALC_V1Server, operands
+from sunrpc_calc._generated.calc import (
+    CALC_PROG,
+    CALC_V1,
+    CALC_V2,
+    CALC_V1Client,
+    CALC_V1Server,
+    operands,
+)
 from tests.rpcgen_py.runtime.transport.harness import hosting
 
 MISTAKES = [1, 0, 1.0, 5, 1 << 40, auth_stat.AUTH_OK, "yes", "", [True], AuthError(1), object()]
@@ -60,6 +67,46 @@ def test_wrong_result_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     ):
         client.ADD(operands(5, 3))
     assert "the policy returned 1; return True, False or an AuthStat" in caplog.text
+
+
+ADD = CALC_V1.ADD
+
+IS_ADD = {
+    "name": lambda procedure: procedure == "ADD",
+    "number": lambda procedure: procedure == ADD.number,
+    "negation": lambda procedure: not procedure != "ADD",  # noqa: SIM202
+    "list": lambda procedure: procedure in ["ADD", "DIVIDE"],
+    "text": lambda procedure: str(procedure) == "ADD",
+    "copy": lambda procedure: procedure == ADD.with_multiple_results(),
+    "method": lambda procedure: procedure == Adder.ADD,
+    "as in C": lambda procedure: (
+        procedure.program in {CALC_PROG, 1}
+        and not procedure.version != CALC_V1  # noqa: SIM202
+        and procedure.number == ADD
+    ),
+}
+
+
+@pytest.mark.parametrize("comparison", IS_ADD)
+def test_policy_can_compare_a_procedure(comparison: str) -> None:
+    is_add = IS_ADD[comparison]
+    connection = connect_to(Adder(), policy=lambda _, procedure: not is_add(procedure))
+    with CALC_V1Client(connection) as client, pytest.raises(AuthError, match="AUTH_TOOWEAK"):
+        client.ADD(operands(5, 3))
+    assert not is_add(CALC_V1.MULTIPLY)
+
+
+def test_procedures_of_two_versions_differ() -> None:
+    assert ADD != CALC_V2.ADD
+    assert CALC_V1 != CALC_V2
+
+
+@pytest.mark.logs_traceback("use procedure.name")
+@pytest.mark.parametrize("protected", [{"ADD"}, {ADD.number}, {"ADD": 0}])
+def test_lookup_of_a_procedure_admits_nobody(protected: Any) -> None:
+    connection = connect_to(Adder(), policy=lambda _, procedure: procedure not in protected)
+    with CALC_V1Client(connection) as client, pytest.raises(AuthError, match="AUTH_FAILED"):
+        client.ADD(operands(5, 3))
 
 
 class AsyncPolicy:
