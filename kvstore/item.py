@@ -5,9 +5,12 @@ The generated decoders return it for the struct `kv_item` of kv.x, which has the
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
+
+LEASE_OF_KEYS: Final = 0x6000000000000000
+"""The lowest id of the leases that end with their last key. kv.x makes it part of the protocol."""
 
 
 class Item(Struct, frozen=True, gc=False):

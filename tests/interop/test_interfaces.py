@@ -1,17 +1,32 @@
-"""The `.x` files of this project, compiled by stock rpcgen and gcc."""
+"""The `.x` files of this project, as other compilers see them."""
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from kvstore.item import LEASE_OF_KEYS
+
 INTERFACES = Path(__file__).parents[2] / "interfaces"
 
 IN_LIBTIRPC = {"auth_dh", "rpc_msg", "rpcbind"}
 """Interfaces whose types libtirpc's headers also define, so that a C program cannot use both."""
+
+
+def test_numbers_fit_in_32_bits() -> None:
+    """Java's jrpcgen and OCaml's ocamlrpcgen reject a whole file for one larger constant."""
+    for path in INTERFACES.glob("*.x"):
+        code = re.sub(r"/\*.*?\*/", "", path.read_text(), flags=re.DOTALL)
+        for number in re.findall(r"\b(?:0x[\da-fA-F]+|[1-9]\d*)\b", code):
+            assert int(number, 0) < 1 << 32, f"{path.name}: {number}"
+
+
+def test_interface_documents_ids_of_leases() -> None:
+    assert f"an id from {LEASE_OF_KEYS:#x} to" in (INTERFACES / "kv.x").read_text()
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ from kvstore.api.etcd.translation import (
     header,
     lease_id,
 )
-from kvstore.item import to_int64
+from kvstore.item import LEASE_OF_KEYS, to_int64
 from kvstore.service import procedures
 from kvstore.service.in_process_calls import HEADER
 
@@ -43,8 +43,8 @@ async def grant(request: pb.LeaseGrantRequest, context: ApiRequestContext) -> pb
     """Create a lease."""
     if request.TTL > _MAX_TTL:
         raise ApiError(GrpcCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-    if request.ID >= kv.KV_LEASE_OF_KEYS:  # such a lease would end with its last key
-        text = f"etcdserver: lease ids from {kv.KV_LEASE_OF_KEYS} on are reserved; use another"
+    if request.ID >= LEASE_OF_KEYS:  # such a lease would end with its last key
+        text = f"etcdserver: lease ids from {LEASE_OF_KEYS} on are reserved; use another"
         raise ApiError(GrpcCode.INVALID_ARGUMENT, text)
     ttl_ms = max(request.TTL, _MIN_TTL) * 1000
     arg = kv.kv_lease_grant_args(HEADER, ttl_ms, lease_id(request.ID))

@@ -14,6 +14,7 @@ from kvstore.config import EngineConfig
 from kvstore.engine.etcd import unused_leases
 from kvstore.engine.etcd.client import TIME_TO_LIVE, EtcdClient, EtcdMethod
 from kvstore.engine.etcd.engine import EtcdEngine
+from kvstore.item import LEASE_OF_KEYS
 from kvstore.mvcc.command_results import LeaseRevoked, RequestError
 from tests.kvstore.changes import as_command, delete, grant, put, put_op, revoke, single, txn
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
@@ -33,7 +34,7 @@ async def test_put_at_other_node_is_refused_or_kept(
     etcd: EtcdCluster, step: int, in_txn: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another node puts a key with an empty lease, just before one of the steps."""
-    lease = kv.KV_LEASE_OF_KEYS + 2 * step + in_txn
+    lease = LEASE_OF_KEYS + 2 * step + in_txn
     client, other_client = EtcdClient(etcd.options), EtcdClient(etcd.options)
     engine, other = new_engine(client), new_engine(other_client)
     for change in grant(lease, 600_000), put(b"old", lease=lease), delete(single(b"old")):
@@ -84,7 +85,7 @@ async def test_grants_wait_while_checks_are_behind(
     etcd: EtcdCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(unused_leases, "MAX_DUE", 1)
-    engine, lease = new_engine(EtcdClient(etcd.options)), kv.KV_LEASE_OF_KEYS + 100
+    engine, lease = new_engine(EtcdClient(etcd.options)), LEASE_OF_KEYS + 100
     for change in grant(lease, 600_000), put(b"behind", lease=lease), grant(100):
         await engine.propose(as_command(change), soon())
     next_grant = asyncio.create_task(engine.propose(as_command(grant(lease + 1)), soon(600)))
@@ -105,7 +106,7 @@ async def test_lease_beyond_limit_lasts_its_time(
     monkeypatch.setattr(unused_leases, limit, 1)
     client = EtcdClient(etcd.options)
     engine = new_engine(client)
-    leases = [kv.KV_LEASE_OF_KEYS + 200 + 2 * forgotten + number for number in range(2)]
+    leases = [LEASE_OF_KEYS + 200 + 2 * forgotten + number for number in range(2)]
     grants = [grant(lease, 600_000) for lease in leases]
     puts = [put(b"limit", lease=lease) for lease in leases]
     for change in *grants, *puts, delete(single(b"limit")):

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
+from kvstore.item import LEASE_OF_KEYS
 from kvstore.mvcc.command_results import LEASE_KEYS_MAX
 from tests.kvstore.api.etcd.against_etcd.requests import Request
 from tests.kvstore.cluster import ROOT
@@ -143,7 +144,7 @@ def _deletes(message: Any) -> list[pb.DeleteRangeRequest]:
 
 
 def _chooses_reserved_lease(request: Any, _: AskEtcd) -> bool:
-    return isinstance(request, pb.LeaseGrantRequest) and request.ID >= kv.KV_LEASE_OF_KEYS
+    return isinstance(request, pb.LeaseGrantRequest) and request.ID >= LEASE_OF_KEYS
 
 
 def _compacts_nothing(request: Any, _: AskEtcd) -> bool:

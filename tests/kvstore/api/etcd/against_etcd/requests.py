@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
+from kvstore.item import LEASE_OF_KEYS
 
 T = TypeVar("T")
 
@@ -24,7 +25,7 @@ _KEYS = (b"\0", b"a", b"a\0", b"a/1", b"a/2", b"a/3", b"a0", b"b", b"b/1", b"c",
 _LONGEST_KEY = b"b" * kv.KV_KEY_MAX
 _ODD_KEYS = (b"", b"", b"\0\0", b"__lock/a", _LONGEST_KEY, _LONGEST_KEY[1:], _LONGEST_KEY + b"b")
 _VALUES = (b"", b"\0", b"1", b"10", b"2", b"x", b"\xff")
-_LEASES = (1, 2, -1, -5, _MIN, kv.KV_LEASE_OF_KEYS - 1)
+_LEASES = (1, 2, -1, -5, _MIN, LEASE_OF_KEYS - 1)
 _TTLS = (3600, 3601, 86_400, 1 << 32, 9_000_000_000, 9_000_000_001, _MAX)
 """Seconds. No lease may expire, because the stores would not notice it at the same time."""
 
