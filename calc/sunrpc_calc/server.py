@@ -182,14 +182,15 @@ def listen(server: Server, options: argparse.Namespace, stack: ExitStack) -> Non
     if options.no_register:
         print("\n".join(f"Serving at {address}" for address in server.addresses), flush=True)
         return
-    stack.enter_context(Registration(server))
+    registration = stack.enter_context(Registration(server))
     if options.auth == "none":
         # Version 2 is registered too, but scripts wait for this exact line, so do not change it.
         program = f"program {CALC_PROG.number:#x}, version 1"
         print(f"Registered with portmapper: {program}", flush=True)
     else:
         flavor = {"sys": "AUTH_SYS", "dh": "AUTH_DH"}.get(options.auth, f"Kerberos, {options.auth}")
-        print(f"Registered with rpcbind ({flavor})", flush=True)
+        registry = "a private portmapper" if registration.is_private else "rpcbind"
+        print(f"Registered with {registry} ({flavor})", flush=True)
 
 
 def create_auth_flavors(options: argparse.Namespace) -> list[ServerAuth | ProtectingServerAuth]:

@@ -54,6 +54,7 @@ def test_examples_need_only_python(user: dict[str, str], text: str) -> None:
         host_without_rpcbind() as inside,
         Terminal(inside("env", f"--chdir={home}", "bash"), user) as terminal,
     ):
+        text = text.replace("Registered with rpcbind", "Registered with a private portmapper")
         follow_readme(terminal, text)
 
 
@@ -140,7 +141,7 @@ def test_demo_without_tools_says_what_to_install(user: dict[str, str]) -> None:
     assert "mykey: Hello World\n" in hot_key
     assert "class CALC_V1Server\n" in compiler
     assert "private portmapper" in calculator
-    assert calculator.endswith("Registered with rpcbind (AUTH_SYS)\n" + CALLS)
+    assert calculator.endswith("Registered with a private portmapper (AUTH_SYS)\n" + CALLS)
     assert re.fullmatch(r"# Skipped\. .* install gcc, .* rpcbind\.\n", c)
 
 
