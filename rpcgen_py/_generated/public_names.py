@@ -218,6 +218,7 @@ PUBLIC_NAMES = {
         "Rpcbind": "rpcgen_py.runtime.rpcbind.client",
         "SMALL_CALL": "rpcgen_py.runtime.transport.limits",
         "STOPPING_ERRORS": "rpcgen_py.runtime.rpcbind.registration",
+        "SYSTEM_RPCBINDS": "rpcgen_py.runtime.rpcbind.locate",
         "ServerConnection": "rpcgen_py.runtime.server_call",
         "ServerOptions": "rpcgen_py.runtime.transport.limits",
         "ServerStream": "rpcgen_py.runtime.transport.aio.server_stream",
