@@ -17,7 +17,7 @@ from rpcgen_py.runtime.errors import RpcError
 from rpcgen_py.runtime.program import GeneratedAsyncServer, GeneratedServer
 from rpcgen_py.runtime.rpcbind.registration import Registration
 from rpcgen_py.runtime.server_core import require_blocking
-from rpcgen_py.runtime.stop_signals import on_stop_signal
+from rpcgen_py.runtime.stop_signals import end_main_task, on_stop_signal
 from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.client_options import check_seconds
@@ -96,7 +96,7 @@ def serve(
         asyncio.run(serve_async(*handlers, host=host, port=port, **arguments))
         return
     server, stopped = _create_server(Server, handlers, options), SignalSafeEvent()
-    with on_stop_signal(stopped.set), ExitStack() as stack:
+    with on_stop_signal(lambda _: stopped.set()), ExitStack() as stack:
         stack.callback(server.stop, grace)
         addresses = [server.listen(url) for url in _addresses(host, port, options)]
         server.start()
@@ -124,11 +124,13 @@ async def serve_async(
     The arguments and errors are those of `serve`, which takes asyncio handlers too. You need this
     function only if you have other things to await, such as opening a database.
 
-    A signal makes it return instead of ending the program, so if it runs as a background task,
-    stop your other tasks when it is done.
+    One signal ends the program. If your main task awaits this function, it returns once the server
+    has stopped. In any other task, as with `gather` or a `TaskGroup`, it then cancels the main
+    task, and `asyncio.run` raises `SystemExit` with code 0. If you have installed a handler for the
+    signal, it only returns, and ending the program is up to you.
     """
     check_seconds(grace=grace)
-    server, stopped = _create_server(AsyncServer, handlers, options), asyncio.Event()
+    server, signals = _create_server(AsyncServer, handlers, options), asyncio.Queue[bool]()
     loop, stack = asyncio.get_running_loop(), ExitStack()
 
     async def stop() -> None:
@@ -139,13 +141,15 @@ async def serve_async(
 
     # With one thread, unregistering follows registering, even if this task is cancelled in between.
     thread = ThreadPoolExecutor(1)
-    with thread, on_stop_signal(lambda: loop.call_soon_threadsafe(stopped.set)):
+    with thread, on_stop_signal(lambda own: loop.call_soon_threadsafe(signals.put_nowait, own)):
         try:
             addresses = [await server.listen(url) for url in _addresses(host, port, options)]
             await loop.run_in_executor(thread, _announce, server, addresses, stack, register)
-            await stopped.wait()
+            has_own_handler = await signals.get()
         finally:
             await run_cleanup(stop)
+    if not has_own_handler:
+        await end_main_task()
 
 
 def _is_loop_running() -> bool:

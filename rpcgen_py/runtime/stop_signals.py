@@ -2,10 +2,13 @@
 
 A process has one handler for each signal, so all servers share it, and the last one restores the
 previous handler. So does a forked child, because `multiprocessing` ends its workers with SIGTERM.
+
+Without a server, the signal would have ended the program, so `end_main_task` makes up for that.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import sys
@@ -14,6 +17,7 @@ from contextlib import contextmanager
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -21,17 +25,27 @@ if TYPE_CHECKING:
 _DUPLICATE_INTERVAL: Final = 1.0
 """Seconds in which another Ctrl-C is a duplicate, as from both a terminal and a wrapper script."""
 
-_callbacks: Final[dict[Callable[[], object], float]] = {}
+_POLL_INTERVAL: Final = 0.05
+"""Seconds between checks whether the other servers have stopped."""
+
+_CANCELLATION_TIMEOUT: Final = 1.0
+"""Seconds that a task waits for the cancellation of the main task to reach it."""
+
+_callbacks: Final[dict[Callable[[bool], object], float]] = {}
 """The function that stops each server, with the time at which it was first called."""
 
 _previous_handlers: Final[dict[int, Any]] = {}
 
+_ending_tasks: Final[WeakSet[Any]] = WeakSet()
+"""The tasks that know of the signal. Cancelling them would interrupt their cleanup."""
+
 
 @contextmanager
-def on_stop_signal(callback: Callable[[], object]) -> Iterator[None]:
+def on_stop_signal(callback: Callable[[bool], object]) -> Iterator[None]:
     """Call `callback` at Ctrl-C and SIGTERM. A later Ctrl-C raises KeyboardInterrupt.
 
-    The blocks of several tasks may end in any order. Outside the main thread, this does nothing.
+    Its argument says whether the program has a handler of its own for the signal. The blocks of
+    several tasks may end in any order. Outside the main thread, this does nothing.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
@@ -49,6 +63,37 @@ def on_stop_signal(callback: Callable[[], object]) -> Iterator[None]:
         _restore_unused_handlers()
 
 
+async def end_main_task() -> None:
+    """Cancel the main task when all servers have stopped, and exit with code 0 when it has ended.
+
+    Await this after the block of `on_stop_signal`. A main task that has itself been serving is not
+    cancelled, because it goes on to its end anyway.
+    """
+    _ending_tasks.add(task := asyncio.current_task())
+    while min(_callbacks.values(), default=inf) < inf:  # noqa: ASYNC110 (an Event would be tied to one loop)
+        await asyncio.sleep(_POLL_INTERVAL)
+    main_task = next(filter(_is_main_task, asyncio.all_tasks()), None)
+    if main_task is None:  # as in `loop.run_forever()`
+        asyncio.get_running_loop().call_soon(sys.exit)
+    elif main_task not in _ending_tasks:
+        _ending_tasks.add(main_task)
+        # Otherwise `asyncio.run` would raise CancelledError, and print a traceback.
+        main_task.add_done_callback(lambda done: sys.exit() if done.cancelled() else None)
+        main_task.cancel()
+    if main_task is not None and task is not main_task:
+        # Receive the cancellation here, and not in the middle of the caller's cleanup.
+        await asyncio.wait([main_task], timeout=_CANCELLATION_TIMEOUT)
+
+
+def _is_main_task(task: asyncio.Task[Any]) -> bool:
+    """Return whether the event loop stops when this task ends.
+
+    asyncio has no public way to tell, so look for the loop's own callback, as anyio does.
+    """
+    modules = {getattr(callback, "__module__", "") for callback, _ in task._callbacks or ()}  # noqa: SLF001
+    return not modules.isdisjoint({"asyncio.base_events", "uvloop.loop"})
+
+
 def _restore_unused_handlers() -> None:
     for number, handler in _previous_handlers.items():
         if not _callbacks and signal.getsignal(number) is _handle_signal:
@@ -56,15 +101,16 @@ def _restore_unused_handlers() -> None:
 
 
 def _handle_signal(number: int, frame: object) -> None:
+    # The Ctrl-C handlers of Python and of `asyncio.run` would end the program with a traceback.
+    previous = _previous_handlers[number]
+    module = getattr(getattr(previous, "func", previous), "__module__", "")
+    has_own_handler = callable(previous) and module not in {"_signal", "asyncio.runners"}
     for callback, stop_time in _callbacks.items():
         if number == signal.SIGINT and monotonic() > stop_time + _DUPLICATE_INTERVAL:
             raise KeyboardInterrupt
         _callbacks[callback] = min(stop_time, monotonic())
-        callback()
-    # The Ctrl-C handlers of Python and of `asyncio.run` would end the program with a traceback.
-    previous = _previous_handlers[number]
-    module = getattr(getattr(previous, "func", previous), "__module__", "")
-    if callable(previous) and module not in {"_signal", "asyncio.runners"}:
+        callback(has_own_handler)
+    if has_own_handler:
         previous(number, frame)
 
 

@@ -16,6 +16,8 @@ EAGER_TASKS = "rpcgen_py/runtime/transport/aio/eager_tasks.py"
 USES = [
     # Tested in test_help.py, and by the tests of completion
     ("rpcgen_py/cmdline/argument_parser.py", "self._actions"),
+    # Tested in test_serving.py
+    ("rpcgen_py/runtime/stop_signals.py", "task._callbacks"),
     # Tested in test_eager_tasks.py and test_jobs.py. The import is only for Python 3.11.
     (EAGER_TASKS, "._asyncio_future_blocking"),
     (EAGER_TASKS, "from asyncio.tasks import _enter_task, _leave_task"),
@@ -35,7 +37,7 @@ def test_each_use_is_listed() -> None:
     """
     modules = "|".join(sys.stdlib_module_names)
     private = rf"\._asyncio_\w+|^ *from (?:{modules})\b\S* import (?:\w+, )*_[A-Za-z]\w*"
-    private += r"|\b(?:argparse|asyncio)(?:\.\w+)*\._[A-Za-z]\w*"
+    private += r"|\b(?:argparse|asyncio)(?:\.\w+)*\._[A-Za-z]\w*|\btask\._callbacks"
     inherited = "|".join(filter(re.compile("_[a-z]").match, dir(argparse.ArgumentParser())))
     uses = []
     for package in ("calc/sunrpc_calc", "ipc_suite", "kvstore", "rpcgen_py"):

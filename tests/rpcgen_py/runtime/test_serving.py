@@ -72,6 +72,76 @@ def test_signal_unregisters_and_finishes_calls(handler: str, number: int) -> Non
         assert client.communicate(timeout=60) == ("Result: 8\n", "")
 
 
+TASKS = """
+async def server():
+    await serve_async(Async(), register=False)
+
+async def with_cleanup(name, work):
+    try:
+        await work
+    finally:
+        await asyncio.sleep(0.1)  # a second cancellation would interrupt this
+        print(name)
+
+async def alone():
+    await server()
+    print("returned")
+
+async def in_main_task():
+    job, other = asyncio.create_task(asyncio.sleep(600)), asyncio.create_task(server())
+    await alone()
+
+async def gather():
+    await asyncio.gather(server(), server(), asyncio.sleep(600))
+
+async def task_group():
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(with_cleanup("task", server()))
+        tasks.create_task(with_cleanup("task", asyncio.sleep(600)))
+
+async def background():
+    task = asyncio.create_task(server())
+    await asyncio.sleep(600)
+
+async def own_handler():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print, "handler")
+    await asyncio.gather(server())
+    print("returned")
+
+try:
+    asyncio.run(with_cleanup("main", globals()[sys.argv[1]]()))
+finally:
+    print("end")
+"""
+
+
+@pytest.mark.parametrize(
+    ("main", "number", "server_count", "expected"),
+    [
+        ("alone", signal.SIGINT, 1, "returned main end"),
+        ("in_main_task", signal.SIGTERM, 2, "returned main end"),
+        ("gather", signal.SIGTERM, 2, "main end"),
+        ("task_group", signal.SIGINT, 1, "task task main end"),
+        ("background", signal.SIGTERM, 1, "main end"),
+        ("own_handler", signal.SIGTERM, 1, "handler returned main end"),
+    ],
+)
+def test_one_signal_ends_asyncio_program(
+    main: str, number: int, server_count: int, expected: str
+) -> None:
+    words = [sys.executable, "-W", "error", "-c", HANDLERS + TASKS, main]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as server:
+        try:
+            assert server.stdout is not None
+            for _ in range(server_count):
+                assert server.stdout.readline()
+            server.send_signal(number)
+            output, errors = server.communicate(timeout=30)
+        finally:
+            server.kill()
+    assert (output.decode().split(), errors, server.returncode) == (expected.split(), b"", 0)
+
+
 def test_sigterm_still_ends_forked_process() -> None:
     words = [sys.executable, "-W", "ignore", "-c", f"{HANDLERS}\nserve(Blocking(), register=False)"]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as server:
