@@ -142,6 +142,27 @@ def test_one_signal_ends_asyncio_program(
     assert (output.decode().split(), errors, server.returncode) == (expected.split(), b"", 0)
 
 
+@pytest.mark.parametrize(("name", "count"), [("alpha", 1), ("localhost", 0), ("127.0.0.1", 0)])
+async def test_name_that_hides_loopback_is_reported(
+    capsys: pytest.CaptureFixture[str],
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    count: int,
+) -> None:
+    look_up = socket.getaddrinfo
+
+    def look_up_alpha(host: Any, *arguments: Any, **options: Any) -> Any:
+        return look_up("127.0.0.1" if host == b"alpha" else host, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up_alpha)
+    task, _ = await start(capsys, host=name)
+    task.cancel()
+    await asyncio.wait([task])
+    problems = [message.partition(";")[0] for message in caplog.messages]
+    assert problems == count * ["alpha is loopback (127.0.0.1), which other hosts cannot reach"]
+
+
 def test_sigterm_still_ends_forked_process() -> None:
     words = [sys.executable, "-W", "ignore", "-c", f"{HANDLERS}\nserve(Blocking(), register=False)"]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as server:
