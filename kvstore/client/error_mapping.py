@@ -94,7 +94,12 @@ def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool)
     is_http = re.search(r":(2379|910\d)$", address) or "'HTTP' instead of RPC" in text
     hint = f"; {port_advice(address)}" if is_http else ""
     if isinstance(failure, NotSentError):
-        hint = f"; check that kvd runs there{hint}" if isinstance(failure, ConnectError) else ""
+        # The runtime has advice if another host refuses, but it is not specific to kvd.
+        text = text.removesuffix(f"; {failure.advice}")
+        where = ", and not only on loopback (kvd --listen)" if failure.advice else ""
+        hint = (
+            f"; check that kvd runs there{where}{hint}" if isinstance(failure, ConnectError) else ""
+        )
         if address.startswith("unix:") and "Permission denied" in text:
             hint = "; check kvd's --socket-mode, and the permissions of the socket's directory"
         subject = "cannot reach " if address in text else f"{address}: "

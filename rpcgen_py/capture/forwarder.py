@@ -26,6 +26,7 @@ from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.record_marking import RecordError, RecordParser
 from rpcgen_py.runtime.transport.aio.sockets import connect_stream
 from rpcgen_py.runtime.transport.client_options import ClientSockets
+from rpcgen_py.runtime.transport.dialer import refusal_advice
 from rpcgen_py.runtime.transport.listeners import Listener, bind
 from rpcgen_py.runtime.transport.sockets import peer_of, resolve, set_up_stream
 
@@ -221,7 +222,8 @@ class StreamProxy(_Proxy):
                 deadline = monotonic() + _CONNECT_TIMEOUT
                 server = await connect_stream(self._target, deadline, sockets)
             except OSError as error:
-                log.warning("a connection was not forwarded: %s", error)
+                advice = refusal_advice(error.__cause__, self._target)
+                log.warning("a connection was not forwarded: %s%s", error, advice and f"; {advice}")
                 return
             with server:
                 server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
@@ -334,4 +336,5 @@ class DatagramProxy(_Proxy):
             self._recorder.finish(flow)
 
     def _report(self, error: OSError) -> None:
-        log.warning("%s: %s; is the server running?", self._target, error.strerror or error)
+        advice = refusal_advice(error, self._target) or "is the server running?"
+        log.warning("%s: %s; %s", self._target, error.strerror or error, advice)

@@ -60,6 +60,7 @@ class Probe:
         self.versions = list(versions)
         self.owner = ""
         self.state = "alive"  # as of the last call
+        self.advice = ""  # for a server that is not listening
         self.times: list[float] = []
         self._problem = ""
         self._call_count = 0
@@ -139,7 +140,7 @@ class Probe:
         ):
             self.state = "not served"
         elif isinstance(error.__cause__, ConnectionRefusedError | FileNotFoundError):
-            self.state = "not listening"
+            self.state, self.advice = "not listening", error.advice
         is_timeout = isinstance(error, ReplyTimeout)
         self._problem = "the server did not reply in time" if is_timeout else error.reason
 

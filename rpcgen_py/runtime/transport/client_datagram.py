@@ -140,6 +140,7 @@ class DatagramClient(Dialer):
         addrinfo = self._addrinfo
         await self._look_up(procedure, deadline)
         if self._addrinfo == addrinfo:
+            self._add_advice(error)  # the lookup may have found the reason
             raise error
         return await result_of(call())
 
@@ -236,6 +237,7 @@ class DatagramClient(Dialer):
             error_class = ConnectError if is_undelivered else ConnectionLostError
             problem = error_class(reason_of(error), server=self._address)
             problem.__cause__ = error
+            self._add_advice(problem)
             self._core.fail(call, problem)
 
 

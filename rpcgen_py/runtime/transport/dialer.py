@@ -12,12 +12,13 @@ from __future__ import annotations
 import os
 from abc import ABC, abstractmethod
 from contextlib import contextmanager, suppress
+from copy import copy
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE
 from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
-from rpcgen_py.runtime.address import parse_address
+from rpcgen_py.runtime.address import is_this_host, parse_address
 from rpcgen_py.runtime.errors import (
     ConnectError,
     ConnectionLostError,
@@ -44,6 +45,9 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 NO_REPLY_ERRORS: Final = (NotSentError, ConnectionLostError, ReplyTimeout)
+
+LISTEN_ADVICE: Final = 'start it with host="" or --listen=0.0.0.0'
+"""How to let other hosts reach a server, with `serve` and with our commands."""
 
 _MIN_PAUSE: Final = 0.1
 _MAX_PAUSE: Final = 30.0
@@ -76,6 +80,17 @@ def is_temporary(error: BaseException) -> bool:
     """Return whether an error means that the server is not ready, so that waiting may help."""
     is_final = isinstance(error, TlsError | OnConnectError)
     return isinstance(error, ConnectError | ProgramNotRegisteredError) and not is_final
+
+
+def refusal_advice(error: BaseException | None, address: Address) -> str:
+    """Return advice if a socket's error means that another host's port is closed, or else ""."""
+    if (
+        isinstance(error, ConnectionRefusedError)
+        and address.host
+        and not is_this_host(address.host)
+    ):
+        return f"the server is down, or listens elsewhere (by default on loopback); {LISTEN_ADVICE}"
+    return ""
 
 
 async def keep_trying(attempt: Callable[[], Awaitable[R]], deadline: float, waiter: Waiter) -> R:
@@ -162,8 +177,14 @@ class Dialer(ABC):
     _probe: Any = None
     """The client of the same class that calls procedure 0 at the moment. `close` must end it."""
 
-    _failure: tuple[type[ConnectError], str] | None = None
-    """The error of the latest attempt, for callers whose time ends during the next one."""
+    _failure: ConnectError | None = None
+    """The error of the latest attempt, for callers whose time ends during the next one.
+
+    It is a copy without the traceback, which would keep the client alive.
+    """
+
+    _lookup_advice = ""
+    """Why the port is closed, if the latest lookup in rpcbind has shown that."""
 
     def __init__(self, settings: ClientSettings) -> None:
         self._settings = settings  # with the server's latest address
@@ -205,9 +226,15 @@ class Dialer(ABC):
             await self._run_on_connect(deadline)
         except ConnectError as error:
             self._core.check_open()  # `close` may be the reason
-            self._failure = type(error), str(error)
+            self._add_advice(error)
+            self._failure = copy(error)
             raise
         self._failure = None
+
+    def _add_advice(self, error: RpcError) -> None:
+        """Explain the error if the server's host has refused the connection or the datagram."""
+        if advice := refusal_advice(error.__cause__, self._settings.address):
+            error.advice = self._lookup_advice or advice
 
     async def _find_and_open(self, deadline: float) -> None:
         if self._settings.sockets.locate_again is not None:
@@ -236,8 +263,15 @@ class Dialer(ABC):
         """Move to the server's current address, if the old one came from rpcbind and it replies."""
         locate, deadline = self._settings.sockets.locate_again, halfway_to(deadline)
         if locate is not None and (seconds := deadline - monotonic()) > 0:
-            with suppress(RpcError, TimeoutError):
+            self._lookup_advice = ""
+            try:
                 text = await self._waiter.run_in_thread(partial(locate, timeout=seconds), deadline)
+            except (RpcError, TimeoutError) as error:
+                if isinstance(error, RpcError) and isinstance(
+                    error.__cause__, ConnectionRefusedError
+                ):
+                    self._lookup_advice = error.advice
+            else:
                 if (address := parse_address(text)) != self._settings.address:
                     self._move_to(address)
             self._core.check_open()

@@ -7,6 +7,7 @@ with short timeouts do not keep a slow connection from ever opening.
 from __future__ import annotations
 
 import asyncio
+from copy import copy
 from time import monotonic
 
 from rpcgen_py.runtime.errors import ConnectError
@@ -36,8 +37,8 @@ class AsyncDialer(Dialer, AsyncConnection):
                 if not isinstance(error, ConnectError):
                     raise error
                 if not (self._settings.wait_for_ready and is_temporary(error)):
-                    raise type(error)(str(error)) from error  # each call raises its own copy
+                    raise copy(error) from error  # each call raises its own copy
             if not task.done() or monotonic() >= deadline:
-                timed_out = ConnectError, f"{self._settings.address}: timed out"
-                error_class, message = self._failure or timed_out
-                raise error_class(message)
+                raise copy(
+                    self._failure or ConnectError("timed out", server=self._settings.address)
+                )
