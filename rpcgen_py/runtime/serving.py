@@ -125,9 +125,9 @@ async def serve_async(
     function only if you have other things to await, such as opening a database.
 
     One signal ends the program. If your main task awaits this function, it returns once the server
-    has stopped. In any other task, as with `gather` or a `TaskGroup`, it then cancels the main
-    task, and `asyncio.run` raises `SystemExit` with code 0. If you have installed a handler for the
-    signal, it only returns, and ending the program is up to you.
+    has stopped. In any other task, as with `gather`, or while a `TaskGroup` has tasks, it cancels
+    the main task instead, and `asyncio.run` raises `SystemExit` with code 0. If you have installed
+    a handler for the signal, it only returns, and ending the program is up to you.
     """
     check_seconds(grace=grace)
     server, signals = _create_server(AsyncServer, handlers, options), asyncio.Queue[bool]()

@@ -67,12 +67,14 @@ async def end_main_task() -> None:
     """Cancel the main task when all servers have stopped, and exit with code 0 when it has ended.
 
     Await this after the block of `on_stop_signal`. A main task that has itself been serving is not
-    cancelled, because it goes on to its end anyway.
+    cancelled, because it goes on to its end anyway, unless a `TaskGroup` would make it wait.
     """
-    _ending_tasks.add(task := asyncio.current_task())
+    if not any(_has_callback_of(task, "asyncio.taskgroups") for task in asyncio.all_tasks()):
+        _ending_tasks.add(asyncio.current_task())
     while min(_callbacks.values(), default=inf) < inf:  # noqa: ASYNC110 (an Event would be tied to one loop)
         await asyncio.sleep(_POLL_INTERVAL)
-    main_task = next(filter(_is_main_task, asyncio.all_tasks()), None)
+    loops = "asyncio.base_events", "uvloop.loop"  # whose callback stops them after the main task
+    main_task = next((task for task in asyncio.all_tasks() if _has_callback_of(task, *loops)), None)
     if main_task is None:  # as in `loop.run_forever()`
         asyncio.get_running_loop().call_soon(sys.exit)
     elif main_task not in _ending_tasks:
@@ -80,18 +82,18 @@ async def end_main_task() -> None:
         # Otherwise `asyncio.run` would raise CancelledError, and print a traceback.
         main_task.add_done_callback(lambda done: sys.exit() if done.cancelled() else None)
         main_task.cancel()
-    if main_task is not None and task is not main_task:
+    if main_task and (main_task is not asyncio.current_task() or main_task.cancelling()):
         # Receive the cancellation here, and not in the middle of the caller's cleanup.
         await asyncio.wait([main_task], timeout=_CANCELLATION_TIMEOUT)
 
 
-def _is_main_task(task: asyncio.Task[Any]) -> bool:
-    """Return whether the event loop stops when this task ends.
+def _has_callback_of(task: asyncio.Task[Any], *modules: str) -> bool:
+    """Return whether one of these modules waits for the end of `task`.
 
-    asyncio has no public way to tell, so look for the loop's own callback, as anyio does.
+    asyncio has no public way to tell. anyio finds the main task like this, too.
     """
-    modules = {getattr(callback, "__module__", "") for callback, _ in task._callbacks or ()}  # noqa: SLF001
-    return not modules.isdisjoint({"asyncio.base_events", "uvloop.loop"})
+    callbacks = task._callbacks or ()  # noqa: SLF001
+    return any(getattr(callback, "__module__", "") in modules for callback, _ in callbacks)
 
 
 def _restore_unused_handlers() -> None:

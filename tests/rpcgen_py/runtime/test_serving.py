@@ -99,6 +99,11 @@ async def task_group():
         tasks.create_task(with_cleanup("task", server()))
         tasks.create_task(with_cleanup("task", asyncio.sleep(600)))
 
+async def in_task_group():
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(with_cleanup("task", asyncio.sleep(600)))
+        await alone()
+
 async def background():
     task = asyncio.create_task(server())
     await asyncio.sleep(600)
@@ -122,6 +127,7 @@ finally:
         ("in_main_task", signal.SIGTERM, 2, "returned main end"),
         ("gather", signal.SIGTERM, 2, "main end"),
         ("task_group", signal.SIGINT, 1, "task task main end"),
+        ("in_task_group", signal.SIGTERM, 1, "task main end"),
         ("background", signal.SIGTERM, 1, "main end"),
         ("own_handler", signal.SIGTERM, 1, "handler returned main end"),
     ],
