@@ -8,7 +8,7 @@ an argument or a result accepts exactly what a field does.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -38,6 +38,8 @@ def describe_mismatch(expected: str, value: object, advice: str = "") -> str:
     """Return the error message for a value of the wrong type."""
     if isinstance(value, CoroutineType):
         return f"expected {expected}, not a coroutine; write await {value.__name__}(...)"
+    if isinstance(value, Awaitable):
+        return f"expected {expected}, not a {type(value).__name__}; await it"
     if isinstance(value, type):
         return f"expected {expected}, not a class; write {value.__name__}(...)"
     return f"expected {expected}, not {value!r:.40}{'; ' if advice else ''}{advice}"
@@ -107,7 +109,8 @@ def to_tuple(items: Any, convert: Callable[[Any], Any] | None = None) -> tuple[A
         for kind, advice in _NOT_SEQUENCES.items():
             if isinstance(items, kind):
                 raise XdrError(describe_mismatch("a sequence", items, advice))
-        if isinstance(items, type) or not hasattr(items, "__iter__"):
+        # An enum's class, a member of an `IntFlag` and a future are iterable, too.
+        if isinstance(items, type | int | Awaitable) or not hasattr(items, "__iter__"):
             raise XdrError(describe_mismatch("a sequence", items))
     return tuple(items if convert is None else map(convert, items))
 

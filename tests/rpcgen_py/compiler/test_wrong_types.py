@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Callable
 from contextlib import closing
+from functools import cache
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -58,7 +60,7 @@ VALUES: dict[str, list[Make]] = {
     "`str`": [lambda _: "", lambda _: "1", lambda _: "false"],
     "`bytes`": [lambda _: b"", lambda _: b"\1", lambda _: bytearray(b"\1")],
     "`None`": [lambda _: None],
-    "`int`": [lambda _: 2],
+    "`int`": [lambda _: 2, lambda _: re.IGNORECASE],
     "`True`": [lambda _: True],
     "`float`": [lambda _: 0.0, lambda _: 1.0],
     "dict": [lambda _: {}, lambda _: {0: 1}, lambda _: {"is_on": True}],
@@ -66,6 +68,7 @@ VALUES: dict[str, list[Make]] = {
     "list": [lambda _: [], lambda _: [1], lambda _: [None, None]],
     "generator": [lambda _: (x for x in ()), lambda _: (x for x in [1])],
     "coroutine": [lambda _: _closed_coroutine()],
+    "future": [lambda _: _finished_future()],
     "class": [
         *(lambda _, kind=kind: kind for kind in (str, list, bool)),
         *(
@@ -80,6 +83,14 @@ VALUES: dict[str, list[Make]] = {
 def _closed_coroutine() -> object:
     with closing(is_allowed()) as coroutine:
         return coroutine
+
+
+@cache
+def _finished_future() -> object:
+    with closing(asyncio.new_event_loop()) as loop:
+        future = loop.create_future()
+        future.set_result([1])
+        return future
 
 
 class RandomType(NamedTuple):
