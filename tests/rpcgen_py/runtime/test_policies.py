@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from rpcgen_py import AsyncServer, AuthNone, AuthSys, Hook, Server, connect, require_auth_sys
-from rpcgen_py.errors import AuthError, AuthStat
+from rpcgen_py.errors import AuthError, AuthStat, RemoteSystemError
 from rpcgen_py.runtime._generated.rpc_msg import auth_stat
 from rpcgen_py.testing import connect_to
 from sunrpc_calc._generated.calc import (
@@ -78,6 +78,7 @@ IS_ADD = {
     "list": lambda procedure: procedure in ["ADD", "DIVIDE"],
     "text": lambda procedure: str(procedure) == "ADD",
     "copy": lambda procedure: procedure == ADD.with_multiple_results(),
+    "other program": lambda procedure: procedure == CALC_V1.with_program(7).ADD,
     "method": lambda procedure: procedure == Adder.ADD,
     "as in C": lambda procedure: (
         procedure.program in {CALC_PROG, 1}
@@ -106,6 +107,30 @@ def test_procedures_of_two_versions_differ() -> None:
 def test_lookup_of_a_procedure_admits_nobody(protected: Any) -> None:
     connection = connect_to(Adder(), policy=lambda _, procedure: procedure not in protected)
     with CALC_V1Client(connection) as client, pytest.raises(AuthError, match="AUTH_FAILED"):
+        client.ADD(operands(5, 3))
+
+
+@pytest.mark.logs_traceback("use procedure.name")
+def test_lookup_of_a_procedure_in_a_hook_admits_nobody() -> None:
+    class Guard(Hook):
+        def before(self, call: Any) -> None:
+            if call.procedure in {"ADD", "DIVIDE"}:
+                raise AuthError
+
+    with (
+        hosting(Adder(), hooks=[Guard()]) as address,
+        CALC_V1Client(address) as client,
+        pytest.raises(RemoteSystemError),
+    ):
+        client.ADD(operands(5, 3))
+
+
+def test_policy_can_raise_auth_error() -> None:
+    def policy(*_: object) -> bool:
+        raise AuthError("not yours")
+
+    connection = connect_to(Adder(), policy=policy)
+    with CALC_V1Client(connection) as client, pytest.raises(AuthError, match="AUTH_TOOWEAK"):
         client.ADD(operands(5, 3))
 
 
