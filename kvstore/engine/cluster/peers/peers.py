@@ -236,8 +236,12 @@ class Peers:
             member.reconnect()
 
     def record_activity(self, node_id: int) -> None:
-        """Record that a message from `node_id` has just arrived."""
-        self._last_active[node_id] = self._clock()
+        """Record that a message from `node_id` has just arrived, if this node can answer it.
+
+        Each direction has its own connection, and a firewall or a failed lookup breaks only one.
+        """
+        if self._get_connection(node_id) is not None:
+            self._last_active[node_id] = self._clock()
 
     def last_active(self, node_id: int) -> int | None:
         """Return the time of the last message from `node_id` in nanoseconds, or None."""

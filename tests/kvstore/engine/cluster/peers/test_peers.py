@@ -16,6 +16,7 @@ import pytest
 from msgspec import structs
 
 from kvstore._generated import raft
+from kvstore.engine.cluster.peers.connection import PeerConnection
 from kvstore.engine.cluster.peers.peers import ConnectionLog
 from rpcgen_py.lowlevel import TurnScheduler
 from rpcgen_py.runtime.errors import AuthError, NotSentError, ReplyTimeout, RpcError
@@ -53,6 +54,18 @@ async def test_message_with_foreign_sender_is_ignored(members: MemberPair) -> No
     first.connections.send(message(2, index=6))
     await wait_until(lambda: second.replica.messages)
     assert [message.index for message in second.replica.messages] == [6]
+
+
+async def test_member_that_cannot_be_answered_is_not_active(members: MemberPair) -> None:
+    first, second = members
+    with patch.object(PeerConnection, "open", side_effect=OSError("a firewall")):
+        second.connections.on_hello(structs.replace(first.rules.hello(), incarnation=0))
+        await wait_until(lambda: not second.is_connected_to(1))
+        last_active = second.connections.last_active(1)
+        first.connections.send(message(2, index=5))
+        await wait_until(lambda: second.replica.messages)
+        assert second.connections.last_active(1) == last_active
+    await wait_until(lambda: second.connections.last_active(1) != last_active)
 
 
 async def test_snapshot_message_without_content_is_ignored(members: MemberPair) -> None:
