@@ -52,7 +52,7 @@ class ClusterView:
         self.health: dict[int, StorageHealth] = {}
         """The health of the members that have responded to this leader's last health check."""
         self.stall_reason = ""
-        """The disk problem that has kept this node behind the others for some seconds, or ""."""
+        """The problem that has kept this node behind the others for some seconds, or ""."""
 
     def on_leader_changed(self) -> None:
         """Record when this node got a new leader or lost its leader."""

@@ -53,7 +53,9 @@ leader knows its own health at once, and that of the others only after the next 
 """
 
 STALL_NS: Final = 3_000_000_000
-"""Time for which a node with a bad disk may be behind and apply nothing. Then clients must move."""
+"""Time for which a node may be behind and apply nothing. Then clients must move."""
+
+_NO_ENTRIES: Final = "it is waiting for entries or a snapshot from the leader"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -168,7 +170,7 @@ class Maintenance:
             log.warning("this node should not lead now: %s", slow_disk or no_space)
 
     def _check_progress(self, now: int) -> None:
-        """Record in the cluster view if this node's disk keeps it from applying committed entries.
+        """Record in the cluster view if this node has stopped applying committed entries.
 
         The core's commit index is not enough: a follower learns it only up to the end of its log.
         """
@@ -178,7 +180,7 @@ class Maintenance:
         if applied_index != self._applied_index or applied_index >= commit_index:
             self._applied_index, self._progressed_at = applied_index, now
         is_overdue = now - self._progressed_at > STALL_NS
-        reason = (self._slow_disk() or self._no_space()) if is_overdue else ""
+        reason = (self._slow_disk() or self._no_space() or _NO_ENTRIES) if is_overdue else ""
         if reason and not replica.cluster_view.stall_reason:
             log.warning("this node cannot apply writes, so it redirects watches: %s", reason)
         replica.cluster_view.stall_reason = reason
