@@ -141,7 +141,7 @@ def test_node_with_damaged_file_does_not_start(
         damaged.intact.joinpath(path.relative_to(node.directory)).read_bytes() != path.read_bytes()
     )
     code, error = node.run_to_exit()
-    assert code == 1
+    assert code == 4
     (line,) = error.splitlines()
     assert str(path) in line
     assert "at offset " in line
@@ -268,7 +268,7 @@ def test_damaged_majority_is_restored_from_snapshot(saved: Path, tmp_path: Path)
             path = snapshot_of(cluster.nodes[number].directory)
             path.write_bytes(flip(0.5)(path.read_bytes()))
             code, _ = cluster.nodes[number].run_to_exit()
-            assert code == 1
+            assert code == 4
     with RestoredCluster(tmp_path / "new", newer) as cluster:
         cluster.nodes[1].ctl("put", "--durable=all", "key", "value")
         cluster.nodes[1].ctl("hash")

@@ -199,7 +199,7 @@ def test_moved_directory_replaces_old_one(tmp_path: Path) -> None:
             old.kill()
         new.kill()
         code, error = old.run_to_exit()  # may first warn that the new node is running
-        assert code == 1, error
+        assert code == 4, error
         assert OLD_COPY_MESSAGE in error
         assert f"kvctl member remove {node}" in error
         new.start()
@@ -224,7 +224,7 @@ def test_old_copy_of_directory_is_rejected(tmp_path: Path) -> None:
         shutil.rmtree(node.directory)
         (tmp_path / "old").rename(node.directory)
         code, error = node.run_to_exit()
-        assert code == 1
+        assert code == 4  # systemd does not restart on this code
         assert OLD_COPY_MESSAGE in error
 
 

@@ -90,7 +90,7 @@ def test_member_without_log_is_rejected(tmp_path: Path) -> None:
         shutil.rmtree(tmp_path / "node-3" / "wal")
         for has_member_file in (True, False):
             code, error = node.run_to_exit()
-            assert code == 1
+            assert code == 4
             assert "add it again under a new id" in error
             if has_member_file:
                 (tmp_path / "node-3" / "member").unlink()
@@ -296,7 +296,7 @@ def test_follower_with_truncated_log_is_rejected(tmp_path: Path) -> None:
         node.kill()
         erase_log_from(node.directory, LAST_VALUE)
         code, error = node.run_to_exit()
-        assert code == 1
+        assert code == 4
         *_, line = error.splitlines()
         assert "Traceback" not in error
         assert "the log is damaged or truncated" in line

@@ -11,7 +11,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.server.main import REMOVED
+from kvstore.server.main import REFUSED
 from tests.kvstore.cluster import Cluster, Kvd, Server, kvctl, rotate_servers, within
 
 CLAIM_SECONDS = 3.0
@@ -61,7 +61,7 @@ def test_clients_ignore_reinstalled_node(tmp_path: Path, number: int, node_id: i
             assert within(60, lambda: health().count(f"other cluster (node {number})") == 2)
             assert "is a cluster of its own" in reinstalled_node.stop()
             code, error = reinstalled_node.run_to_exit()
-            assert code == REMOVED
+            assert code == REFUSED
             assert "run only one of them" in error
 
 

@@ -38,8 +38,8 @@ class StartupError(Exception):
     """The node cannot form or join a cluster; the message gives the remedy."""
 
 
-class MemberRemovedError(StartupError):
-    """The node was removed from its cluster, and can never start from this data directory again."""
+class MemberRefusedError(StartupError):
+    """The cluster refuses this data directory, as that of a removed node or as an old copy."""
 
 
 async def discover_cluster(
