@@ -295,7 +295,8 @@ class ReadCoordinator:
 
         If there has been no leader for too long, or this node has stalled, reject all reads.
         """
-        if self._view.stall_reason:
+        # Without a leader, the lack of a quorum is the more useful error.
+        if self._view.stall_reason and not self._view.is_leaderless(now):
             self.reject_all(stalled_error(self._node_id, self._view.stall_reason))
         expired_reads = (
             list(self.reads) if self._view.is_leaderless(now) else self.reads.take_expired(now)
