@@ -118,7 +118,7 @@ class NodeMetrics(Collector):
         yield alarms
         reachable = GaugeMetricFamily(
             "kvd_member_reachable",
-            "1 if the member replied recently.",
+            "1 if messages have recently flowed to and from the member.",
             labels=("node",),
         )
         voters = GaugeMetricFamily(

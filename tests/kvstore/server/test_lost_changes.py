@@ -74,9 +74,9 @@ def test_changes_left_on_one_node_are_recovered(tmp_path: Path, crashes_as_leade
         # Both nodes of the majority report the alarm.
         assert (health.returncode, health.stdout.count(b"alarm: lost changes")) == (1, 2)
         (advice,) = kvctl("health", server=nodes[holder].server).stdout.splitlines()[:1]
-        assert b"is running, but there is no connection to it: nodes" in advice
+        assert b"is running, but the link to it is down: nodes" in advice
         assert b"Do not remove any member" in advice
-        assert b"start them" not in advice
+        assert b"check that they are running" not in advice
         # Clients of `holder` must not see a history that differs from the majority's.
         read = kvctl("--timeout=5", "get", "both", server=nodes[holder].server)
         assert read.stdout != b"lost\n"

@@ -44,7 +44,8 @@ class ChannelContext(NamedTuple):
 
     `address` returns a node's address, or "" if it is unknown. `warn` gets problems that only an
     operator can solve, and `on_membership` the members according to a node that rejects this one.
-    `on_found` gets the hello of a member that has replied to a probe.
+    `on_found` gets the hello of a member that has replied to a probe or to gossip. `clock` returns
+    nanoseconds.
     """
 
     local_node: NodeInterface
@@ -55,6 +56,7 @@ class ChannelContext(NamedTuple):
     warn: Callable[[str], None]
     on_membership: Callable[[raft.membership], None]
     on_found: Callable[[raft.hello], None]
+    clock: Callable[[], int]
 
 
 class MemberLink:
@@ -118,6 +120,8 @@ class MemberChannel:
     def __init__(self, context: ChannelContext, node_id: int) -> None:
         """Start to connect."""
         self.connection: PeerConnection | None = None
+        self.lost_at = 0
+        """The time at which the last connection was lost, or 0 if there has been none."""
         self.incarnation = 0
         self.feature_level = 0
         self.problem = "not connected yet"
@@ -227,9 +231,12 @@ class MemberChannel:
                 await asyncio.wait([connection.lost], timeout=_GOSSIP_INTERVAL)
                 with suppress(NotSentError, ReplyError):
                     await context.gossip.exchange(connection, self._node_id)
+                    context.on_found(reply.hello)
             self._set_problem("the connection was lost")
             return True
         finally:
+            if self.connection is not None:
+                self.lost_at = context.clock()
             self.connection = None
             self._connected.clear()
             await connection.close()

@@ -31,6 +31,9 @@ _CLAIM_TIMEOUT_NS: Final = 10_000_000_000
 The other cluster repeats it every second.
 """
 
+_RUNNING_NS: Final = 3_000_000_000
+"""Time for which a sign of life shows that a member is running. Members gossip every second."""
+
 
 class Peers:
     """The channels to the other members, and the times of their last messages.
@@ -77,8 +80,11 @@ class Peers:
             self._warn_once,
             self._on_membership,
             self.on_found,
+            clock,
         )
-        self._last_active: dict[int, int] = {}
+        self._last_message: dict[int, int] = {}
+        self._last_found: dict[int, int] = {}
+        """The time of each member's last hello or gossip, whichever of the two nodes called."""
         self._claim_message = ""
         self._claimed_at = 0
         self._unreachable: set[int] = set()
@@ -117,7 +123,8 @@ class Peers:
             self._members[node_id] = MemberLink(self._channel_context, node_id)
         for node_id in self._members.keys() - peers:
             self._run_in_background(self._members.pop(node_id).close())
-            self._last_active.pop(node_id, None)
+            self._last_message.pop(node_id, None)
+            self._last_found.pop(node_id, None)
             self._connection_log.forget(node_id)
 
     async def stop(self) -> None:
@@ -166,7 +173,10 @@ class Peers:
             self._request_membership()
         for node_id, member in self._members.items():
             member.send_keepalive()
-            self._connection_log.update(node_id, member.problem, self._clock())
+            problem = member.problem
+            if self.is_running(node_id):
+                problem = f"cannot be reached ({self.problem(node_id)})"
+            self._connection_log.update(node_id, problem, self._clock())
         self._timer = asyncio.get_running_loop().call_later(self._keepalive, self._send_keepalives)
 
     def _request_membership(self) -> None:
@@ -201,6 +211,7 @@ class Peers:
         if hello.node not in self._addresses and len(self._addresses) >= raft.MEMBERS_MAX:
             return
         self._addresses[hello.node] = hello.address
+        self._last_found[hello.node] = self._clock()
         if hello.node in self._members:
             self._members[hello.node].disconnect_stale(hello.incarnation)
         self._info_sync.update_info(raft.member_info(hello.node, hello.address, hello.directory_id))
@@ -213,6 +224,7 @@ class Peers:
 
         Use the address that it advertises, because a probed one may be a stranger's.
         """
+        self._last_found[hello.node] = self._clock()
         if self.feature_level(hello.node) is None:
             self._try_address(hello.node, hello.address)
 
@@ -236,16 +248,20 @@ class Peers:
             member.reconnect()
 
     def record_activity(self, node_id: int) -> None:
-        """Record that a message from `node_id` has just arrived, if this node can answer it.
+        """Record that a message from `node_id` has just arrived."""
+        self._last_message[node_id] = self._clock()
+
+    def last_active(self, node_id: int) -> int | None:
+        """Return when messages last flowed both ways with `node_id`, in nanoseconds, or None.
 
         Each direction has its own connection, and a firewall or a failed lookup breaks only one.
         """
-        if self._get_connection(node_id) is not None:
-            self._last_active[node_id] = self._clock()
-
-    def last_active(self, node_id: int) -> int | None:
-        """Return the time of the last message from `node_id` in nanoseconds, or None."""
-        return self._last_active.get(node_id)
+        member, last_message = self._members.get(node_id), self._last_message.get(node_id)
+        if member is None or last_message is None:
+            return None
+        if member.raft_channel.connection is not None:
+            return last_message
+        return min(last_message, member.raft_channel.lost_at) or None
 
     def feature_level(self, node_id: int) -> int | None:
         """Return the highest feature level of a member, or None while it is disconnected."""
@@ -291,12 +307,30 @@ class Peers:
     def problem(self, node_id: int) -> str:
         """Return the reason why `node_id` cannot be reached, or "" if no problem is known."""
         member = self._members.get(node_id)
-        return member.raft_channel.problem if member is not None else "it is not a member"
+        if member is None:
+            return "it is not a member"
+        channel = member.raft_channel
+        if channel.is_rejected or not self.is_running(node_id):
+            return channel.problem
+        if channel.connection is None:
+            return f"{channel.problem}; check its --advertise, and the network path to it"
+        return (
+            f"it does not connect to this node at {self._rules.local_info.address}; check this "
+            "node's --advertise, and the network path to it"
+        )
 
-    def is_rejected(self, node_id: int) -> bool:
-        """Return True if `node_id` is running, but one of the two nodes rejects the other."""
+    def is_running(self, node_id: int) -> bool:
+        """Return True if `node_id` is known to run although its link does not work.
+
+        Either one of the two nodes rejects the other, or only one of them can call the other.
+        """
         member = self._members.get(node_id)
-        return member is not None and member.raft_channel.is_rejected
+        if member is not None and member.raft_channel.is_rejected:
+            return True
+        last_sign = max(self._last_message.get(node_id, 0), self._last_found.get(node_id, 0))
+        # A member that stops or crashes may show signs of life until its next keepalive is due.
+        broken_since = (self.last_active(node_id) or 0) + int(self._keepalive * 1e9)
+        return last_sign > max(broken_since, self._clock() - _RUNNING_NS)
 
     # ------------------------------------------------------------------ sending
 

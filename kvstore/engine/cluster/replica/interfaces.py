@@ -80,13 +80,13 @@ class NetworkPort(Protocol):
         """Send a message after all earlier ones. Report losses to `report_unreachable`."""
 
     def last_active(self, node_id: int) -> int | None:
-        """Return the time on the `Clock` when a member was last active, or None for never."""
+        """Return the time on the `Clock` when a link last worked both ways, or None for never."""
 
     def problem(self, node_id: int) -> str:
         """Return why a member cannot be reached, or "" if no problem is known."""
 
-    def is_rejected(self, node_id: int) -> bool:
-        """Return True if a member is running, but rejects this node or is rejected by it."""
+    def is_running(self, node_id: int) -> bool:
+        """Return True if a member is known to run although its link does not work."""
 
 
 class SnapshotPort(Protocol):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import kv, raft
-from kvstore.engine.errors import NodeError
+from kvstore.engine.errors import NodeError, broken_link_message
 from kvstore.engine.results import StorageHealth
 from kvstore.mvcc.members import members_of, snapshot_members
 
@@ -150,6 +150,8 @@ class Membership:
 
         Raises `NodeError` if it is silent or behind.
         """
+        if member.is_running:
+            raise _busy(f"{broken_link_message(member)}{hint}")
         info = self._infos.get(member.id)
         # The directory id is all zeros until the node has connected for the first time.
         if not member.reachable or info is None or not any(info.directory_id):

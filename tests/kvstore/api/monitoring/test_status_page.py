@@ -293,12 +293,12 @@ def test_lag_starts_when_member_had_all_entries(monkeypatch: pytest.MonkeyPatch)
     assert lags == {1: no_lag, 2: Lag(entries=10, seconds=0), 3: Lag(entries=50, seconds=11)}
 
 
-def test_advice_to_start_members_only_if_majority_is_stopped() -> None:
+def test_advice_to_check_members_only_if_majority_is_stopped() -> None:
     node = FakeNode(leader=None)
     node.state_machine.alarms = ()
     local_member, *peers = members(leader=0, quick=0, slow=0)
     stopped = [peer._replace(reachable=False) for peer in peers]
-    rejecting = [peer._replace(is_rejected=True, problem="it has other data") for peer in stopped]
+    rejecting = [peer._replace(is_running=True, problem="it has other data") for peer in stopped]
 
     def advice(*members: MemberView) -> str:
         problems = overview.problems(node, members, lags={}, replica=None)
@@ -306,13 +306,13 @@ def test_advice_to_start_members_only_if_majority_is_stopped() -> None:
         return " ".join(messages).lower()
 
     # Both the "no leader" problem and `no_quorum_error` give this advice.
-    assert advice(local_member, *stopped).count("start the") == 2
+    assert advice(local_member, *stopped).count("check that the") == 2
     text = advice(local_member, peers[0], stopped[1])  # a majority can still elect a leader
     assert "no leader has been elected yet; cannot reach node 3" in text
-    assert "start the" not in text
+    assert "check that the" not in text
     assert "repair" not in text
     text = advice(local_member, *rejecting)
-    assert "start the" not in text
+    assert "check that the" not in text
     assert text.count("it has other data") == 3  # a problem for each peer, and `no_quorum_error`
 
 

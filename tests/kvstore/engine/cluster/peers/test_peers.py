@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import time
 from collections.abc import Callable, Coroutine, Sized
 from contextlib import suppress
 from functools import partial
@@ -61,11 +62,23 @@ async def test_member_that_cannot_be_answered_is_not_active(members: MemberPair)
     with patch.object(PeerConnection, "open", side_effect=OSError("a firewall")):
         second.connections.on_hello(structs.replace(first.rules.hello(), incarnation=0))
         await wait_until(lambda: not second.is_connected_to(1))
-        last_active = second.connections.last_active(1)
+        disconnected_at = time.monotonic_ns()
         first.connections.send(message(2, index=5))
         await wait_until(lambda: second.replica.messages)
-        assert second.connections.last_active(1) == last_active
-    await wait_until(lambda: second.connections.last_active(1) != last_active)
+        assert second.connections.last_active(1) < disconnected_at
+        # Each of the two knows that the other is running, and which direction fails.
+        await wait_until(lambda: "a firewall; check its --adv" in second.connections.problem(1))
+        await wait_until(lambda: "does not connect to this node" in first.connections.problem(2))
+        assert second.connections.is_running(1)
+    await wait_until(lambda: second.connections.last_active(1) > disconnected_at)
+
+
+async def test_stopped_member_does_not_count_as_running(members: MemberPair) -> None:
+    first, second = members
+    await second.close()
+    await wait_until(lambda: not first.is_connected_to(2))
+    await wait_until(lambda: not first.connections.is_running(2))
+    assert "--advertise" not in first.connections.problem(2)
 
 
 async def test_snapshot_message_without_content_is_ignored(members: MemberPair) -> None:
@@ -313,7 +326,7 @@ async def test_member_without_cluster_is_starting(members: MemberPair, third: Pe
     first, _ = members
     first.members[3] = third.rules.local_info
     first.connections.update()
-    await wait_until(lambda: first.connections.is_rejected(3))
+    await wait_until(lambda: first.connections.is_running(3))
     assert first.connections.problem(3) == "it is still starting"
 
 
