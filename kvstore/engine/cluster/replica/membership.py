@@ -105,8 +105,11 @@ class Membership:
         self._require_quorum([*self._voters(), member])
         return single_change(raft.CONF_CHANGE_ADD_NODE, node_id, info.to_xdr())
 
-    def remove(self, node_id: int) -> raft.conf_change_v2:
+    def remove(self, node_id: int, min_index: int = 0) -> raft.conf_change_v2:
         """Return the change that removes a member.
+
+        A majority of the remaining voters must have the entry `min_index`, because a voter can be
+        reachable and yet store nothing, for example if its link loses large packets.
 
         Raises `NodeError`: KV_BUSY, KV_INVALID, KV_NO_QUORUM.
         """
@@ -120,6 +123,10 @@ class Membership:
             )
         self._require_quorum(voters)
         self._require_quorum(remaining_voters)
+        reachable = [voter for voter in remaining_voters if self._is_reachable(voter)]
+        lagging = [voter for voter in reachable if voter.match_index < min_index]
+        if 2 * (len(reachable) - len(lagging)) <= len(remaining_voters):
+            raise _busy(f"the quorum would depend on node {lagging[0].id}, which has not caught up")
         return single_change(raft.CONF_CHANGE_REMOVE_NODE, node_id, context=b"")
 
     def successor(self, node_id: int) -> int:

@@ -30,7 +30,8 @@ def view(node: int, state: str) -> MemberView:
     """Return a member in the state that a letter stands for.
 
     `V` is a voter and `L` a learner; `v` and `l` are unresponsive ones. `s` is a learner that is
-    far behind, and `d` a learner that the leader cannot connect to.
+    far behind, and `d` a learner that the leader cannot connect to. `r` is an unreachable
+    learner that is known to run.
     """
     match_index = COMMIT_INDEX - MAX_MISSING_ENTRIES - 1 if state == "s" else COMMIT_INDEX - node
     return MemberView(
@@ -39,7 +40,8 @@ def view(node: int, state: str) -> MemberView:
         voter=state in "Vv",
         reachable=state in "VLsd",
         match_index=match_index,
-        problem="refused" if state in "ld" else "",
+        problem="refused" if state in "ldr" else "",
+        is_running=state == "r",
     )
 
 
@@ -62,8 +64,8 @@ def promote(node: int) -> Change:
     return lambda membership: membership.promote(node)
 
 
-def remove(node: int) -> Change:
-    return lambda membership: membership.remove(node)
+def remove(node: int, min_index: int = 0) -> Change:
+    return lambda membership: membership.remove(node, min_index)
 
 
 @pytest.mark.parametrize(
@@ -77,6 +79,8 @@ def remove(node: int) -> Change:
         ("VVvL", promote(4), raft.CONF_CHANGE_ADD_NODE, 4),
         ("VV", remove(2), raft.CONF_CHANGE_REMOVE_NODE, 2),
         ("VVv", remove(3), raft.CONF_CHANGE_REMOVE_NODE, 3),
+        ("VVV", remove(3, COMMIT_INDEX - 2), raft.CONF_CHANGE_REMOVE_NODE, 3),
+        ("VVVV", remove(3, COMMIT_INDEX - 2), raft.CONF_CHANGE_REMOVE_NODE, 3),
         ("VVV", remove(1), raft.CONF_CHANGE_REMOVE_NODE, 1),
         ("Vl", remove(2), raft.CONF_CHANGE_REMOVE_NODE, 2),
     ],
@@ -129,6 +133,9 @@ def test_safe_change_is_accepted(states: str, change: Change, kind: int, node: i
         # Two voters would remain, and both would be needed for a quorum.
         ("VVv", remove(2), kv.KV_NO_QUORUM, "needs 2 of 2 voters, but node 3"),
         ("Vv", remove(2), kv.KV_NO_QUORUM, "needs 2 of 2 voters"),
+        ("VVV", remove(2, COMMIT_INDEX - 2), kv.KV_BUSY, "would depend on node 3"),
+        ("VvVV", remove(3, COMMIT_INDEX - 2), kv.KV_BUSY, "would depend on node 4"),
+        ("Vr", promote(2), kv.KV_BUSY, "is running, but the link to it is down: refused"),
     ],
 )
 def test_unsafe_change_is_rejected(states: str, change: Change, code: int, message: str) -> None:
