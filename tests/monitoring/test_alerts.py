@@ -116,6 +116,14 @@ SCENARIOS: dict[str, tuple[dict[str, str], set[str]]] = {
         {f'kvd_member_behind_entries{{{A},node="2"}}': "0x10 20000x29"},
         {"KvdFollowerBehind"},
     ),
+    "a reachable follower stores nothing": (
+        {f'kvd_member_behind_entries{{{A},node="2"}}': "0x10 1+2x29"},
+        {"KvdFollowerBehind"},
+    ),
+    "a follower's lag varies under load": (
+        {f'kvd_member_behind_entries{{{A},node="2"}}': "0 3 9 40 " * 10},
+        set(),
+    ),
     "a slow disk": (
         {f'kvd_log_write_seconds_bucket{{{B},le="{FAST}"}}': "0+90x40"},
         {"KvdSlowDisk"},
