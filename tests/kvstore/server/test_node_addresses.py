@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.faults.network import PORT, Network, RemoteKvd, address
+from tests.faults.network import PORT, Network, RemoteKvd, address, thread_on
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.ports import free_ports
 
@@ -73,6 +74,43 @@ def test_node_on_loopback_is_rejected_by_peers(network: Network, tmp_path: Path)
         second.start()
         first.wait_until_ready()
         second.kill()
+
+
+@contextmanager
+def nodes_behind_nat(
+    network: Network, directory: Path, *, advertises: bool, lists_itself: bool
+) -> Iterator[str]:
+    """Run two nodes on private addresses. Yield that of node 1, with this thread on its host."""
+    with ExitStack() as stack:
+        for node, host in network.hosts.items():
+            network.publish(node, f"172.17.{node}.2")
+            peers = [f"{address(n)}:{PORT}" for n in network.hosts if lists_itself or n != node]
+            options = [f"--id={node}", f"--peers={','.join(peers)}"]
+            options += [f"--advertise={address(node)}:{PORT}"] if advertises else []
+            kvd = RemoteKvd(host, f"172.17.{node}.2", directory / str(node), *options)
+            stack.enter_context(kvd.launched())
+        stack.enter_context(thread_on(network.hosts[1]))
+        yield f"172.17.1.2:{PORT}"
+
+
+def test_cluster_forms_with_own_address_behind_nat(network: Network, tmp_path: Path) -> None:
+    with nodes_behind_nat(network, tmp_path, advertises=True, lists_itself=True) as server:
+        result = kvctl("--timeout=30", "put", "k", "v", server=server)
+    assert result.returncode == 0, result
+
+
+@pytest.mark.parametrize("lists_itself", [False, True])
+def test_error_behind_nat_names_advertise(
+    network: Network, tmp_path: Path, lists_itself: bool
+) -> None:
+    def names_option(*words: str) -> bool:
+        result = kvctl("--timeout=1", *words, server=server)
+        output = result.stdout + result.stderr
+        return b"--advertise" in output and b"repair" not in output
+
+    with nodes_behind_nat(network, tmp_path, advertises=False, lists_itself=lists_itself) as server:
+        assert within(30, lambda: names_option("put", "k", "v"))
+        assert within(30, lambda: names_option("health"))
 
 
 @pytest.mark.parametrize("number", [1, 2, 3, 4])

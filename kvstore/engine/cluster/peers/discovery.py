@@ -18,6 +18,7 @@ import hashlib
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from kvstore._generated import raft
+from kvstore.addresses import is_loopback
 from kvstore.engine.cluster.peers.connection import STEP_TIMEOUT, PeerConnection
 from kvstore.engine.cluster.peers.handshake import ClusterKeyMismatchError, HandshakeError
 from kvstore.engine.interface import cancel_tasks, start_background_task
@@ -81,7 +82,10 @@ class _Discovery:
         self._statuses: dict[str, PeerStatus] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by address
         self._configured_peers = peers
+        local = rules.local_info
         for address, node_id in peers.items():
+            if address == local.address and node_id in {0, local.node}:
+                continue  # behind NAT, a node may be unable to call its own address
             self._statuses[address] = PeerStatus(node_id=node_id)
             self._start_query(address, node_id)
         self._update_decision()
@@ -127,7 +131,10 @@ class _Discovery:
         has_other_id = self._rules.is_self(hello) and node_id not in {0, hello.node}
         has_other_port = address.rpartition(":")[2] != hello.address.rpartition(":")[2]
         if not hello.cluster_id and (has_other_id or has_other_port):
-            raise HandshakeError(f"it leads to node {hello.node} at {hello.address}; check --peers")
+            raise HandshakeError(
+                f"it leads to node {hello.node} at {hello.address}; check --peers, and that node's "
+                "--advertise"
+            )
 
     def _update_status(self, address: str, status: PeerStatus) -> None:
         reply = status.reply
@@ -319,6 +326,12 @@ def _form_new_cluster(
                 f"{reply.address}: node {node_id} has found {len(hello.initial_members)} of "
                 f"{hello.expected} nodes ({names})"
             )
+        is_remote = not is_loopback(reply.address.rpartition(":")[0].strip("[]"))
+        if missing_nodes and is_remote and hello.address != reply.address:
+            # One of the missing addresses may be the public one of this node.
+            reasons.append(
+                f"{reply.address}: it advertises {hello.address}; behind NAT, set --advertise"
+            )
         if hello.initial_policy != rules.initial_policy:
             reasons.append(
                 f"{reply.address}: node {node_id} has another --initial-policy; give all nodes "
@@ -365,7 +378,7 @@ class SeedSearch:
         on_found: Callable[[raft.hello], None],
         warn: Callable[[str], None],
     ) -> None:
-        self._addresses = tuple(addresses)
+        self._addresses = [address for address in addresses if address != rules.local_info.address]
         self._rules = rules
         self._credentials = credentials
         self._is_connected = is_connected
