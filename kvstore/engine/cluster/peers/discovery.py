@@ -82,10 +82,7 @@ class _Discovery:
         self._statuses: dict[str, PeerStatus] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by address
         self._configured_peers = peers
-        local = rules.local_info
         for address, node_id in peers.items():
-            if address == local.address and node_id in {0, local.node}:
-                continue  # behind NAT, a node may be unable to call its own address
             self._statuses[address] = PeerStatus(node_id=node_id)
             self._start_query(address, node_id)
         self._update_decision()
@@ -267,6 +264,15 @@ def decide(rules: HandshakeRules, statuses: Mapping[str, PeerStatus]) -> Decisio
             )
         else:
             replies[reply.hello.node] = reply._replace(address=address)
+    local = rules.local_info
+    own = statuses.get(local.address)
+    if own is not None and own.reply is None and own.node_id in {0, local.node}:
+        # Behind NAT, a node may be unable to call its own address. But `--advertise` may also name
+        # a peer by mistake, so go on only together with other nodes, which check the list too.
+        problem = f"{own.problem} (this node's --advertise; if that is right, omit it from --peers)"
+        missing_nodes[local.address] = own._replace(problem=problem)
+        if replies:
+            del missing_nodes[local.address]
     return _join_existing_cluster(rules, replies) or _form_new_cluster(
         rules, replies, missing_nodes
     )

@@ -208,6 +208,17 @@ def test_cluster_forms_for_any_order_of_addresses(addresses: tuple[str, ...]) ->
     assert isinstance(decide(first, statuses), FormCluster)
 
 
+def test_silence_at_own_address_is_ignored_only_with_other_nodes() -> None:
+    first = rules(1)
+    own = {first.local_info.address: PeerStatus()}
+    second = status_of(rules_with_peers(2, first), first)
+    assert isinstance(decide(first, {**own, "a": second}), FormCluster)
+    # Here --advertise may be the other node's address, and "a" is this node's real one.
+    decision = decide(first, {**own, "a": status_of(first, first)})
+    assert isinstance(decision, KeepWaiting)
+    assert "--advertise" in decision.reasons[0]
+
+
 def test_late_node_forms_the_same_cluster() -> None:
     first, second = rules(1), rules(2)
     members = (first.local_info, second.local_info)
