@@ -17,7 +17,7 @@ from rpcgen_py.runtime.errors import RpcError
 from rpcgen_py.runtime.program import GeneratedAsyncServer, GeneratedServer
 from rpcgen_py.runtime.rpcbind.registration import Registration
 from rpcgen_py.runtime.server_core import require_blocking
-from rpcgen_py.runtime.stop_signals import end_main_task, on_stop_signal
+from rpcgen_py.runtime.stop_signals import end_program_later, on_stop_signal
 from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.client_options import check_seconds
@@ -124,10 +124,10 @@ async def serve_async(
     The arguments and errors are those of `serve`, which takes asyncio handlers too. You need this
     function only if you have other things to await, such as opening a database.
 
-    One signal ends the program. If your main task awaits this function, it returns once the server
-    has stopped. In any other task, as with `gather`, or while a `TaskGroup` has tasks, it cancels
-    the main task instead, and `asyncio.run` raises `SystemExit` with code 0. If you have installed
-    a handler for the signal, it only returns, and ending the program is up to you.
+    One signal ends the program. This function returns once the server has stopped, and if other
+    tasks keep the program running for 5 more seconds, the main task is cancelled and `asyncio.run`
+    raises `SystemExit` with code 0. If you have installed a handler for the signal, ending the
+    program is up to you.
     """
     check_seconds(grace=grace)
     server, signals = _create_server(AsyncServer, handlers, options), asyncio.Queue[bool]()
@@ -149,7 +149,7 @@ async def serve_async(
         finally:
             await run_cleanup(stop)
     if not has_own_handler:
-        await end_main_task()
+        end_program_later()
 
 
 def _is_loop_running() -> bool:

@@ -3,12 +3,13 @@
 A process has one handler for each signal, so all servers share it, and the last one restores the
 previous handler. So does a forked child, because `multiprocessing` ends its workers with SIGTERM.
 
-Without a server, the signal would have ended the program, so `end_main_task` makes up for that.
+Without a server, the signal would have ended the program, so `end_program_later` sees to that.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import signal
 import sys
@@ -22,22 +23,21 @@ from weakref import WeakSet
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+log = logging.getLogger(__name__)
+
 _DUPLICATE_INTERVAL: Final = 1.0
 """Seconds in which another Ctrl-C is a duplicate, as from both a terminal and a wrapper script."""
 
-_POLL_INTERVAL: Final = 0.05
-"""Seconds between checks whether the other servers have stopped."""
-
-_CANCELLATION_TIMEOUT: Final = 1.0
-"""Seconds that a task waits for the cancellation of the main task to reach it."""
+_EXIT_DELAY: Final = 5.0
+"""Seconds that a program has to end by itself after its servers. Docker would kill it after 10."""
 
 _callbacks: Final[dict[Callable[[bool], object], float]] = {}
 """The function that stops each server, with the time at which it was first called."""
 
 _previous_handlers: Final[dict[int, Any]] = {}
 
-_ending_tasks: Final[WeakSet[Any]] = WeakSet()
-"""The tasks that know of the signal. Cancelling them would interrupt their cleanup."""
+_serving_tasks: Final[WeakSet[Any]] = WeakSet()
+"""The tasks whose server a signal has stopped."""
 
 
 @contextmanager
@@ -63,37 +63,47 @@ def on_stop_signal(callback: Callable[[bool], object]) -> Iterator[None]:
         _restore_unused_handlers()
 
 
-async def end_main_task() -> None:
-    """Cancel the main task when all servers have stopped, and exit with code 0 when it has ended.
+def end_program_later() -> None:
+    """End the program of the running event loop, unless it ends by itself in `_EXIT_DELAY` seconds.
 
-    Await this after the block of `on_stop_signal`. A main task that has itself been serving is not
-    cancelled, because it goes on to its end anyway, unless a `TaskGroup` would make it wait.
+    Call this after the block of `on_stop_signal`. Nothing tells whether the other tasks are about
+    to notice that the server has stopped, and cancelling them now could interrupt their cleanup.
     """
-    if not any(_has_callback_of(task, "asyncio.taskgroups") for task in asyncio.all_tasks()):
-        _ending_tasks.add(asyncio.current_task())
-    while min(_callbacks.values(), default=inf) < inf:  # noqa: ASYNC110 (an Event would be tied to one loop)
-        await asyncio.sleep(_POLL_INTERVAL)
-    loops = "asyncio.base_events", "uvloop.loop"  # whose callback stops them after the main task
-    main_task = next((task for task in asyncio.all_tasks() if _has_callback_of(task, *loops)), None)
+    _serving_tasks.add(asyncio.current_task())
+    if min(_callbacks.values(), default=inf) == inf:  # or else a server that stops later does it
+        tasks = asyncio.all_tasks()
+        main_task = next(filter(_is_main_task, tasks), None)
+        others = {task for task in tasks if task is not main_task and task not in _serving_tasks}
+        asyncio.get_running_loop().call_later(_EXIT_DELAY, _end_program, main_task, others)
+
+
+def _end_program(main_task: asyncio.Task[Any] | None, others: set[asyncio.Task[Any]]) -> None:
+    """Cancel the main task, as Ctrl-C does, and exit with code 0 when it has ended."""
+    if main_task is not None and main_task.done():
+        return
+    cleanups = asyncio.all_tasks().intersection(_serving_tasks)
+    if cleanups and all(task.done() for task in others):
+        # The program only served, so let its cleanup take as long as it needs.
+        later = asyncio.get_running_loop().call_later
+        cleanups.pop().add_done_callback(
+            lambda _: later(_EXIT_DELAY, _end_program, main_task, others)
+        )
+        return
+    log.warning("a signal has stopped the server, but other tasks are still running; ending them")
     if main_task is None:  # as in `loop.run_forever()`
-        asyncio.get_running_loop().call_soon(sys.exit)
-    elif main_task not in _ending_tasks:
-        _ending_tasks.add(main_task)
-        # Otherwise `asyncio.run` would raise CancelledError, and print a traceback.
-        main_task.add_done_callback(lambda done: sys.exit() if done.cancelled() else None)
-        main_task.cancel()
-    if main_task and (main_task is not asyncio.current_task() or main_task.cancelling()):
-        # Receive the cancellation here, and not in the middle of the caller's cleanup.
-        await asyncio.wait([main_task], timeout=_CANCELLATION_TIMEOUT)
+        sys.exit()
+    # Otherwise `asyncio.run` would raise CancelledError, and print a traceback.
+    main_task.add_done_callback(lambda done: sys.exit() if done.cancelled() else None)
+    main_task.cancel()
 
 
-def _has_callback_of(task: asyncio.Task[Any], *modules: str) -> bool:
-    """Return whether one of these modules waits for the end of `task`.
+def _is_main_task(task: asyncio.Task[Any]) -> bool:
+    """Return whether the event loop stops when this task ends.
 
-    asyncio has no public way to tell. anyio finds the main task like this, too.
+    asyncio has no public way to tell, so look for the loop's own callback, as anyio does.
     """
-    callbacks = task._callbacks or ()  # noqa: SLF001
-    return any(getattr(callback, "__module__", "") in modules for callback, _ in callbacks)
+    modules = {getattr(callback, "__module__", "") for callback, _ in task._callbacks or ()}  # noqa: SLF001
+    return not modules.isdisjoint({"asyncio.base_events", "uvloop.loop"})
 
 
 def _restore_unused_handlers() -> None:

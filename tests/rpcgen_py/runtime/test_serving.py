@@ -80,26 +80,35 @@ async def with_cleanup(name, work):
     try:
         await work
     finally:
-        await asyncio.sleep(0.1)  # a second cancellation would interrupt this
+        await asyncio.sleep(0)  # a second cancellation would interrupt this
         print(name)
 
 async def alone():
     await server()
     print("returned")
 
+async def slow_cleanup():
+    async def save_slowly():
+        await server()
+        await asyncio.sleep(2 * stop_signals._EXIT_DELAY)
+        stop_signals._EXIT_DELAY = 600
+        print("saved")
+
+    await asyncio.gather(save_slowly(), server())
+
 async def in_main_task():
     job, other = asyncio.create_task(asyncio.sleep(600)), asyncio.create_task(server())
     await alone()
 
+async def awaited_task():
+    job = asyncio.create_task(asyncio.sleep(600))
+    await asyncio.create_task(server())
+    print("returned")
+
 async def gather():
-    await asyncio.gather(server(), server(), asyncio.sleep(600))
+    await asyncio.gather(with_cleanup("task", server()), server(), asyncio.sleep(600))
 
 async def task_group():
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(with_cleanup("task", server()))
-        tasks.create_task(with_cleanup("task", asyncio.sleep(600)))
-
-async def in_task_group():
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(with_cleanup("task", asyncio.sleep(600)))
         await alone()
@@ -110,9 +119,15 @@ async def background():
 
 async def own_handler():
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print, "handler")
-    await asyncio.gather(server())
+    job = asyncio.create_task(asyncio.sleep(600))
+    await server()
+    await asyncio.sleep(2 * stop_signals._EXIT_DELAY)
     print("returned")
 
+from rpcgen_py.runtime import stop_signals
+
+if sys.argv[1] not in ("in_main_task", "awaited_task"):  # which must end before the delay does
+    stop_signals._EXIT_DELAY = 0.5
 try:
     asyncio.run(with_cleanup("main", globals()[sys.argv[1]]()))
 finally:
@@ -121,19 +136,20 @@ finally:
 
 
 @pytest.mark.parametrize(
-    ("main", "number", "server_count", "expected"),
+    ("main", "number", "server_count", "expected", "is_cancelled"),
     [
-        ("alone", signal.SIGINT, 1, "returned main end"),
-        ("in_main_task", signal.SIGTERM, 2, "returned main end"),
-        ("gather", signal.SIGTERM, 2, "main end"),
-        ("task_group", signal.SIGINT, 1, "task task main end"),
-        ("in_task_group", signal.SIGTERM, 1, "task main end"),
-        ("background", signal.SIGTERM, 1, "main end"),
-        ("own_handler", signal.SIGTERM, 1, "handler returned main end"),
+        ("alone", signal.SIGINT, 1, "returned main end", False),
+        ("slow_cleanup", signal.SIGTERM, 2, "saved main end", False),
+        ("in_main_task", signal.SIGTERM, 2, "returned main end", False),
+        ("awaited_task", signal.SIGTERM, 1, "returned main end", False),
+        ("own_handler", signal.SIGTERM, 1, "handler returned main end", False),
+        ("gather", signal.SIGTERM, 2, "task main end", True),
+        ("task_group", signal.SIGINT, 1, "returned task main end", True),
+        ("background", signal.SIGTERM, 1, "main end", True),
     ],
 )
 def test_one_signal_ends_asyncio_program(
-    main: str, number: int, server_count: int, expected: str
+    main: str, number: int, server_count: int, expected: str, is_cancelled: bool
 ) -> None:
     words = [sys.executable, "-W", "error", "-c", HANDLERS + TASKS, main]
     with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as server:
@@ -145,7 +161,8 @@ def test_one_signal_ends_asyncio_program(
             output, errors = server.communicate(timeout=30)
         finally:
             server.kill()
-    assert (output.decode().split(), errors, server.returncode) == (expected.split(), b"", 0)
+    assert (output.decode().split(), server.returncode) == (expected.split(), 0)
+    assert [b"ending them" in line for line in errors.splitlines()] == is_cancelled * [True]
 
 
 @pytest.mark.parametrize(("name", "count"), [("alpha", 1), ("localhost", 0), ("127.0.0.1", 0)])
