@@ -271,7 +271,7 @@ def decide(rules: HandshakeRules, statuses: Mapping[str, PeerStatus]) -> Decisio
         # a peer by mistake, so go on only together with other nodes, which check the list too.
         problem = f"{own.problem} (this node's --advertise; if that is right, omit it from --peers)"
         missing_nodes[local.address] = own._replace(problem=problem)
-        if replies:
+        if replies and all(reply.hello.address != local.address for reply in replies.values()):
             del missing_nodes[local.address]
     return _join_existing_cluster(rules, replies) or _form_new_cluster(
         rules, replies, missing_nodes
@@ -336,7 +336,8 @@ def _form_new_cluster(
         if missing_nodes and is_remote and hello.address != reply.address:
             # One of the missing addresses may be the public one of this node.
             reasons.append(
-                f"{reply.address}: it advertises {hello.address}; behind NAT, set --advertise"
+                f"{reply.address}: it advertises {hello.address} (if it is behind NAT, its "
+                "--advertise must be the public address)"
             )
         if hello.initial_policy != rules.initial_policy:
             reasons.append(

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from kvstore._generated import raft
 from kvstore.addresses import parse_peers
@@ -31,7 +32,13 @@ from kvstore.engine.cluster.peers.discovery import (
 from kvstore.engine.cluster.peers.handshake import HandshakeRules
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.storage.directory import NO_DIRECTORY_ID
-from tests.kvstore.engine.cluster.peers.fake_replicas import PeerNode, info, rules, wait_until
+from tests.kvstore.engine.cluster.peers.fake_replicas import (
+    PeerNode,
+    counting_bytes,
+    info,
+    rules,
+    wait_until,
+)
 
 DiscoveryTask = asyncio.Task[FormCluster | JoinCluster]
 
@@ -217,6 +224,10 @@ def test_silence_at_own_address_is_ignored_only_with_other_nodes() -> None:
     decision = decide(first, {**own, "a": status_of(first, first)})
     assert isinstance(decision, KeepWaiting)
     assert "--advertise" in decision.reasons[0]
+    # Two nodes with the same options must not leave out the one that has this address.
+    twin = HandshakeRules(replace(info(2), address=first.local_info.address), 1, counting_bytes())
+    twin.announce((first.local_info, twin.local_info), 2)
+    assert isinstance(decide(first, {**own, "a": status_of(twin, first)}), KeepWaiting)
 
 
 def test_late_node_forms_the_same_cluster() -> None:
