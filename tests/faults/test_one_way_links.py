@@ -99,6 +99,7 @@ def unknown_names(cluster: NamedCluster, node: int) -> Iterator[None]:
     assert within(TIMEOUT, lambda: f":{PORT:04X} 01 " not in sockets.read_text())  # established
     for other in cluster.others(node):
         cluster.network.refuse(other, ())
+    assert within(TIMEOUT, lambda: fetch(node, "/readyz")[0] == 503)  # it cannot forward calls
     # The old leader would go on sending entries without a reply, but a new one waits for it.
     leader = cluster.leader()
     (successor,) = cluster.others(node, leader)
