@@ -102,8 +102,8 @@ def test_procedures_of_two_versions_differ() -> None:
     assert CALC_V1 != CALC_V2
 
 
-@pytest.mark.logs_traceback("use procedure.name")
-@pytest.mark.parametrize("protected", [{"ADD"}, {ADD.number}, {"ADD": 0}])
+@pytest.mark.logs_traceback("use procedure.name|only in case")
+@pytest.mark.parametrize("protected", [{"ADD"}, {ADD.number}, {"ADD": 0}, ["add"]])
 def test_lookup_of_a_procedure_admits_nobody(protected: Any) -> None:
     connection = connect_to(Adder(), policy=lambda _, procedure: procedure not in protected)
     with CALC_V1Client(connection) as client, pytest.raises(AuthError, match="AUTH_FAILED"):
