@@ -89,7 +89,9 @@ def refusal_advice(error: BaseException | None, address: Address) -> str:
         and address.host
         and not is_this_host(address.host)
     ):
-        return f"the server is down, or listens elsewhere (by default on loopback); {LISTEN_ADVICE}"
+        return (
+            f"the server is down or behind a firewall; if it listens on loopback, {LISTEN_ADVICE}"
+        )
     return ""
 
 
