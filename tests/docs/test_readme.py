@@ -54,7 +54,6 @@ def test_examples_need_only_python(user: dict[str, str], text: str) -> None:
         host_without_rpcbind() as inside,
         Terminal(inside("env", f"--chdir={home}", "bash"), user) as terminal,
     ):
-        text = text.replace("Registered with rpcbind", "Registered with a private portmapper")
         follow_readme(terminal, text)
 
 
