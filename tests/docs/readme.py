@@ -44,8 +44,7 @@ def host_without_rpcbind() -> Iterator[Callable[..., list[str]]]:
 
 
 def with_documented_figures(output: str) -> str:
-    """Replace the user's ids, and all else that varies between hosts, by what the README shows."""
-    output = output.replace("Registered with a private portmapper", "Registered with rpcbind")
+    """Replace the user's ids and the figures that vary by those in the README."""
     output = re.sub(rf"\b(uid[ =]){os.getuid()}\b", r"\g<1>1000", output)
     output = re.sub(rf"\bgid={os.getgid()}\b", "gid=1000", output)
     output = re.sub(r":\d+ udp://localhost:\d+$", ":40123 udp://localhost:51234", output)
@@ -80,6 +79,7 @@ def follow_readme(terminal: Terminal, text: str) -> None:
         elif command.endswith(" &"):
             line = f"{command.removesuffix('&')} >server.log 2>&1 &"
         code, output = terminal.type(line)
+        output = [text.replace("with a private portmapper", "with rpcbind") for text in output]
         is_refusal = any("failed" in line or "by zero" in line for line in expected_output)
         assert bool(code) == is_refusal, (command, output)
         if expected_output:
