@@ -16,7 +16,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from rpcgen_py import connect, serve, serve_async
+from rpcgen_py import AsyncServer, connect, serve, serve_async
 from rpcgen_py.runtime import serving
 from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncServer, CALC_V1Client, operands
 from sunrpc_calc.service import Calculator1
@@ -184,6 +184,20 @@ async def test_name_that_hides_loopback_is_reported(
     await asyncio.wait([task])
     problems = [message.partition(";")[0] for message in caplog.messages]
     assert problems == count * ["alpha is loopback (127.0.0.1), which other hosts cannot reach"]
+
+
+async def test_stop_can_be_repeated_after_all_tasks_were_cancelled() -> None:
+    """`asyncio.run` does that when it ends, even to a task that has not started yet."""
+    tasks, server = asyncio.all_tasks(), AsyncServer()
+    address = await server.listen("tcp://127.0.0.1:0")
+    first_stop = asyncio.create_task(server.stop())
+    await asyncio.sleep(0)
+    for task in asyncio.all_tasks() - tasks:
+        task.cancel()
+    await asyncio.wait([first_stop])
+    await server.stop()
+    with pytest.raises(ConnectionRefusedError):
+        await asyncio.open_connection(address.host, address.port)
 
 
 def test_sigterm_still_ends_forked_process() -> None:
