@@ -199,7 +199,8 @@ class _ProcessStats(Structure):
 def _read_in_turn(
     lock: ReadWriteLock, data: Any, readers: list[Any], process: Any, deadline: float
 ) -> None:
-    while (request_time := time.monotonic()) < deadline:
+    # On a busy machine, a process may start after the deadline, and has not starved then.
+    while (request_time := time.monotonic()) < deadline or not process.turns:
         with lock.read_lock():
             process.longest_wait = max(process.longest_wait, time.monotonic() - request_time)
             process.is_reading = 1
@@ -215,7 +216,7 @@ def _read_in_turn(
 
 
 def _write_in_turn(lock: ReadWriteLock, data: Any, process: Any, deadline: float) -> None:
-    while (request_time := time.monotonic()) < deadline:
+    while (request_time := time.monotonic()) < deadline or not process.turns:
         with lock.write_lock():
             process.longest_wait = max(process.longest_wait, time.monotonic() - request_time)
             data[0] += 1
