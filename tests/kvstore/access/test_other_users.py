@@ -39,7 +39,7 @@ from tests.machine import NOBODY
 from tests.other_users import stranger
 from tests.ports import free_ports
 
-pytestmark = [pytest.mark.needs("other users"), pytest.mark.slow]
+pytestmark = [pytest.mark.needs("other users"), pytest.mark.slow, pytest.mark.never_retried]
 
 PASSWORD = "a long test password"  # noqa: S105 (of a test)
 POLICY = f"""
