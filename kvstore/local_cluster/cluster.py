@@ -9,6 +9,7 @@ import sys
 import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -257,6 +258,11 @@ def kvd_program() -> str:
     return program
 
 
+def _can_serve_http() -> bool:
+    """Return True if the extra `kv` is installed, which the status page and etcd's API need."""
+    return all(map(find_spec, ("google", "h11", "prometheus_client")))
+
+
 def launch(
     node: LocalNode, sockets: Sequence[socket], peers: Iterable[LocalNode], options: StartOptions
 ) -> None:
@@ -282,9 +288,11 @@ def launch(
         ((*ipv6_sockets, status_socket),) = status_sockets.values()
         for sock in ipv6_sockets:  # the node reserves this address itself
             sock.close()
-        command += [f"--http-port=fd://{status_socket.fileno()}", *options.kvd]
+        if _can_serve_http():
+            command.append(f"--http-port=fd://{status_socket.fileno()}")
+            sockets = (*sockets, status_socket)
         try:
-            node.launch(command, (*sockets, status_socket))
+            node.launch([*command, *options.kvd], sockets)
         except OSError as error:
             raise ClusterError(f"node {node.id} cannot be started: {error}") from None
 
@@ -312,11 +320,15 @@ def _await_leader(
         states = node_states(nodes, timeout=call_timeout, key_file=options.key_file)
         leader = _agreed_leader(states)
         urls = [state.reply.properties.get(STATUS_PAGE, "") for state in states if state.reply]
-        if leader is not None and all(urls):  # a starting node reports its status page last
+        # A starting node reports its status page last.
+        if leader is not None and (all(urls) or not _can_serve_http()):
             duration = time.monotonic() - start_time
             ready = f"{len(nodes)} nodes are" if len(nodes) > 1 else "1 node is"
             leader_id = leader.status.leader.id
             report(f"{ready} ready after {duration:.1f} s; node {leader_id} is the leader")
+            if not all(urls):
+                report("the status page and etcd's API need the extra: sunrpc-kv[kv]")
+                return nodes
             report(f"status page: {leader.properties[STATUS_PAGE]}")
             endpoints = ",".join(url.removeprefix("http://").rstrip("/") for url in urls)
             tls = nodes[0].tls("client")
