@@ -190,7 +190,6 @@ def send(sock: socket.socket, data: bytes) -> None:
         sock.sendall(data)
 
 
-@pytest.mark.pairwise
 @every_case
 @pytest.mark.parametrize(
     "transport", ["tcp", pytest.param("tcp6", marks=pytest.mark.needs("::1")), "unix"]
@@ -226,7 +225,6 @@ def test_streams_split_at_every_byte(servers: Servers, case: Case) -> None:
                 assert is_closed(sock)
 
 
-@pytest.mark.pairwise
 @pytest.mark.parametrize("transport", ["udp", pytest.param("udp6", marks=pytest.mark.needs("::1"))])
 @pytest.mark.parametrize(
     "case",

@@ -55,7 +55,6 @@ from tests.rpcgen_py.runtime.wire.messages import SUCCESS, accepted, fragment, r
 MIB = 1 << 20
 
 
-@pytest.mark.pairwise
 @over_streams
 @pytest.mark.parametrize("size", [0, 1, 1000, 65500, 65536, 3 * MIB])
 def test_calls(connect: Connecting, transport: str, size: int, tmp_path: Path) -> None:

@@ -137,7 +137,6 @@ def obstacle(
         yield obstacle
 
 
-@pytest.mark.pairwise
 @pytest.mark.parametrize(
     ("kind", "end"),
     [
