@@ -44,6 +44,11 @@ MAX_NODES: Final = 9
 _STATUS_PORT_OFFSET: Final = 100
 """Offset from a node's port to the preferred port of its status page."""
 
+_WITHOUT_EXTRA: Final = (
+    "the kv extra adds a status page, metrics, etcd's API and faster nodes; "
+    "add [kv] to your install command, and restart the cluster"
+)
+
 GRACE: Final = 30.0
 """Seconds that a node gets to stop before it is killed. It may have to save deleted files first."""
 
@@ -259,8 +264,8 @@ def kvd_program() -> str:
 
 
 def _can_serve_http() -> bool:
-    """Return True if the extra `kv` is installed, which the status page and etcd's API need."""
-    return all(map(find_spec, ("google", "h11", "prometheus_client")))
+    """Return True if the packages that `kvd --http-port` needs are installed."""
+    return all(map(find_spec, ("google", "google.protobuf", "h11", "prometheus_client")))
 
 
 def launch(
@@ -319,15 +324,15 @@ def _await_leader(
         call_timeout = max(1.0, min(duration / 10, (timeout - duration) / len(nodes)))
         states = node_states(nodes, timeout=call_timeout, key_file=options.key_file)
         leader = _agreed_leader(states)
-        urls = [state.reply.properties.get(STATUS_PAGE, "") for state in states if state.reply]
-        # A starting node reports its status page last.
-        if leader is not None and (all(urls) or not _can_serve_http()):
+        replies = [state.reply for state in states if state.reply]
+        if leader is not None and all(map(_is_ready, replies)):
             duration = time.monotonic() - start_time
             ready = f"{len(nodes)} nodes are" if len(nodes) > 1 else "1 node is"
             leader_id = leader.status.leader.id
             report(f"{ready} ready after {duration:.1f} s; node {leader_id} is the leader")
+            urls = [reply.properties.get(STATUS_PAGE, "") for reply in replies]
             if not all(urls):
-                report("the status page and etcd's API need the extra: sunrpc-kv[kv]")
+                report(_WITHOUT_EXTRA)
                 return nodes
             report(f"status page: {leader.properties[STATUS_PAGE]}")
             endpoints = ",".join(url.removeprefix("http://").rstrip("/") for url in urls)
@@ -374,6 +379,10 @@ class _Progress:
                 self._disk_bytes[node], self.idle_time = disk_bytes, 0.0
 
 
+def _is_ready(reply: StatusReply) -> bool:
+    return reply.properties.get("ready") == "yes"
+
+
 def _explain_delay(states: Sequence[NodeState]) -> tuple[list[LocalNode], str]:
     """Return the nodes that the start waits for, and why."""
     reasons = {}
@@ -382,7 +391,7 @@ def _explain_delay(states: Sequence[NodeState]) -> tuple[list[LocalNode], str]:
         if state.reply is None:
             is_named = state.error.startswith(f"{name} ")
             reasons[state.node] = state.error if is_named else f"{name} ({state.error})"
-        elif not state.reply.properties.get(STATUS_PAGE):
+        elif not _is_ready(state.reply):
             reasons[state.node] = f"{name} is still starting"
     if reasons:
         return list(reasons), "; ".join(reasons.values())
