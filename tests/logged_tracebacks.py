@@ -20,6 +20,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from tests.reruns import FinalError
+
 MESSAGE = "an unexpected traceback was logged"
 """The start of the failure's message."""
 
@@ -68,10 +70,10 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
         yield
     except Exception as error:
         if report := _take_unexpected(item):  # it may explain the failure
-            error.add_note(report)
+            raise FinalError(report) from error
         raise
     if report := _take_unexpected(item):
-        pytest.fail(report, pytrace=False)
+        raise FinalError(report, pytrace=False)
 
 
 pytest_runtest_setup = pytest_runtest_teardown = pytest_runtest_call

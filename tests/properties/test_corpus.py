@@ -25,7 +25,7 @@ from tests.properties.codec_agreement import (
     compile_and_import,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.never_retried]  # a rerun would get other inputs
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
