@@ -1,11 +1,11 @@
 /*
- * The interface for operators: program 0x31230012, version 1.
+ * The admin API of the key-value store: program 0x31230012, version 1.
  *
- * Over a Unix socket, the node accepts calls of its own user and of root. Over TCP, first prove
- * that you have the cluster key: call ADMIN_CHALLENGE, and then ADMIN_PROVE. Before that, all
- * other calls on the connection but ADMIN_WHOAMI, ADMIN_CHANGES and ADMIN_LOGIN fail with
- * AUTH_TOOWEAK. Then you may also read and write all keys on this connection, whatever the policy
- * says. Results have the same form as in kv.x.
+ * Over a Unix socket, the node accepts calls from root and from the user it runs as. Over TCP, you
+ * must first prove that you have the cluster key by calling ADMIN_CHALLENGE and then ADMIN_PROVE.
+ * Until then, all other calls on the connection fail with AUTH_TOOWEAK, except for ADMIN_WHOAMI,
+ * ADMIN_CHANGES and ADMIN_LOGIN. An authenticated connection may also read and write every key,
+ * regardless of the access policy. Results follow the conventions of kv.x.
  */
 
 #ifdef RPC_HDR
@@ -16,16 +16,16 @@ const ADMIN_NONCE_SIZE = 32;
 const ADMIN_HMAC_SIZE = 32;
 const ADMIN_HASH_SIZE = 32;
 
-/* Longest piece of a snapshot in one reply, in bytes. */
+/* Maximum size of a snapshot chunk in one reply, in bytes. */
 const ADMIN_CHUNK_MAX = 1048576;
 
-/* Longest policy, in bytes. */
+/* Maximum size of the access policy, in bytes. */
 const ADMIN_POLICY_MAX = 1048576;
 
-/* Longest name or password of a login, in bytes. */
+/* Maximum length of an account name or password, in bytes. */
 const ADMIN_LOGIN_MAX = 4096;
 
-/* ------------------------------------------------------------------------------- proof */
+/* ------------------------------------------------------------------------------- authentication */
 
 struct admin_challenge {
     unsigned hyper cluster_id;
@@ -35,11 +35,11 @@ struct admin_challenge {
 };
 
 struct admin_proof {
-    /* Random bytes of the caller. */
+    /* Random bytes chosen by the caller. */
     opaque nonce[ADMIN_NONCE_SIZE];
-    /* HMAC-SHA-256 with the cluster key of: "sunrpc-kv admin", cluster id and node id (8 bytes
-       each), the challenge's nonce, the caller's nonce, and the kind of connection: "tls", "tcp"
-       or "unix". */
+    /* HMAC-SHA-256, keyed with the cluster key, over: "sunrpc-kv admin", the cluster id and node id
+       (8 bytes each), the challenge's nonce, the caller's nonce, and the connection type ("tls",
+       "tcp" or "unix"). */
     opaque hmac[ADMIN_HMAC_SIZE];
 };
 
@@ -50,11 +50,10 @@ struct admin_member {
     string address<KV_NAME_MAX>;
     /* False for a learner. */
     bool voter;
-    /* The leader has heard from the member within an election timeout. Without a leader: the node
-       that replies has. */
+    /* True if the leader (or the replying node, if there is no leader) has heard from the member
+       within an election timeout. */
     bool reachable;
-    /* Newest log entry that the member has on disk, as far as the leader knows. 0 without a leader.
-       */
+    /* Highest log index that the leader knows the member has persisted. 0 if there is no leader. */
     unsigned hyper match_index;
 };
 
@@ -79,10 +78,10 @@ struct admin_call {
     kv_request_header header;
 };
 
-/* Add a learner, which receives the log but has no vote. Promote it when it has caught up. */
+/* Add a learner, which replicates the log but does not vote. Promote it once it has caught up. */
 struct admin_member_add_args {
     kv_request_header header;
-    /* Id of the new member. 0: one more than the highest id so far. Ids are never used again. */
+    /* Id of the new member. 0: the highest id so far plus 1. Ids are never reused. */
     unsigned hyper node_id;
     string address<KV_NAME_MAX>;
 };
@@ -94,7 +93,7 @@ struct admin_member_args {
 
 /* ------------------------------------------------------------------------------- leadership */
 
-/* With node 0, the most up-to-date voter becomes leader. */
+/* If `node_id` is 0, the most up-to-date voter becomes leader. */
 struct admin_move_leader_args {
     kv_request_header header;
     unsigned hyper node_id;
@@ -119,8 +118,9 @@ struct admin_move_leader_reply {
 /* ------------------------------------------------------------------------------- snapshot */
 
 /*
- * Read a snapshot of the node's state in pieces. Pass snapshot 0 in the first call, which creates
- * the snapshot, and then the id from the reply. The node deletes it after a minute without a call.
+ * Download a snapshot of the node's state in chunks. Pass a `snapshot_id` of 0 in the first call,
+ * which creates the snapshot, and the id from its reply in later calls. The node deletes the
+ * snapshot after a minute without a call.
  */
 struct admin_snapshot_args {
     kv_request_header header;
@@ -132,7 +132,7 @@ struct admin_snapshot_ok {
     unsigned hyper snapshot_id;
     unsigned hyper offset;
     opaque data<ADMIN_CHUNK_MAX>;
-    /* This is the last piece. */
+    /* True for the last chunk. */
     bool last;
 };
 
@@ -150,8 +150,8 @@ struct admin_snapshot_reply {
 
 /* ------------------------------------------------------------------------------- hash */
 
-/* Hash all data of the node from its compacted revision up to `revision` (0: the newest). If two
-   nodes have the same revisions but different hashes, their data differs. */
+/* Hash all of the node's data from its compacted revision through `revision` (0: the latest). If
+   two nodes report the same revisions but different hashes, their data has diverged. */
 struct admin_hash_args {
     kv_request_header header;
     unsigned hyper revision;
@@ -177,14 +177,14 @@ struct admin_hash_reply {
 
 /* ------------------------------------------------------------------------------- policy */
 
-/* The rules for who may do what with which keys, as docs/operations/auth-kv.md describes them. */
+/* The access policy, as described in docs/operations/auth-kv.md. */
 struct admin_policy_ok {
-    /* The revision that put the policy into force. 0: there is none, and everyone may do everything.
-       */
+    /* The revision at which the policy took effect. 0: there is no policy, and access is
+       unrestricted. */
     unsigned hyper revision;
-    /* TOML. */
+    /* The policy in TOML format. */
     string text<ADMIN_POLICY_MAX>;
-    /* After ADMIN_POLICY_SET: the members that do not follow the policy yet. */
+    /* After ADMIN_POLICY_SET: the members that do not enforce the new policy yet. */
     kv_node behind<KV_NODES_MAX>;
 };
 
@@ -202,29 +202,30 @@ struct admin_policy_reply {
 
 struct admin_policy_set_args {
     kv_request_header header;
-    /* The revision of the policy that the new one replaces; 0: there is none. If another one is in
-       force, the call fails with KV_INVALID. */
+    /* Revision of the policy to replace, or 0 if there is none. If a different policy is in effect,
+       the call fails with KV_INVALID. */
     unsigned hyper replaces;
     string text<ADMIN_POLICY_MAX>;
 };
 
 /* ------------------------------------------------------------------------------- caller */
 
-/* A caller, as the policy of the node sees it. Names are "" and lists are empty if there is none. */
+/* The caller's identity as the access policy sees it. Missing names are "", and missing lists are
+   empty. */
 struct admin_caller {
-    /* "unix", "tcp" or "udp", and the IP address. */
+    /* The transport ("unix", "tcp" or "udp") and the caller's IP address. */
     string transport<KV_NAME_MAX>;
     string host<KV_NAME_MAX>;
-    /* Users and groups by their numbers. */
+    /* Numeric user and group ids. */
     unsigned int *user;
     unsigned int groups<KV_NODES_MAX>;
-    /* The kernel has named the user and the group. Otherwise the caller only claims to be them. */
+    /* True if the kernel reported the user and group; false if the caller merely claims them. */
     bool verified;
-    /* Proven by a Kerberos ticket, or the name of an account. */
+    /* A principal authenticated by Kerberos, or an account name. */
     string principal<KV_TEXT_MAX>;
-    /* Subject of the certificate. */
+    /* Subject of the client certificate. */
     string certificate<KV_TEXT_MAX>;
-    /* The caller may do everything, whatever the policy says. */
+    /* True if the caller has full access, regardless of the policy. */
     bool is_operator;
 };
 
@@ -242,16 +243,17 @@ struct admin_whoami_reply {
 
 struct admin_login_args {
     kv_request_header header;
-    /* An account of the policy. */
+    /* An account defined in the policy. */
     string name<ADMIN_LOGIN_MAX>;
     string password<ADMIN_LOGIN_MAX>;
 };
 
-/* ------------------------------------------------------------------------------- changes */
+/* ------------------------------------------------------------------------------- write rates */
 
-/* The changes per second that clients ask this node for, and the bytes of the new values. Each row
-   has at least a tenth of one of them. What is left counts for the rows of the caller's name or host,
-   or of the longest prefix up to a "/" or ":"; and finally for a row with an empty name. */
+/* The rate of writes that clients send to this node, and of bytes in the values written. A caller
+   or key gets its own row if it accounts for at least a tenth of either rate. Smaller ones are
+   merged into the row for the caller's name or host, or for the longest prefix ending in "/" or
+   ":", and finally into a catch-all row with an empty name. */
 struct admin_caller_rate {
     /* For example "CN=web at 10.0.0.7:43210". */
     string caller<KV_TEXT_MAX>;
@@ -261,7 +263,7 @@ struct admin_caller_rate {
 
 struct admin_key_rate {
     opaque name_space<KV_NAME_MAX>;
-    /* A key, or the beginning of several. */
+    /* A key or a key prefix. */
     opaque prefix<KV_KEY_MAX>;
     double changes_per_second;
     double bytes_per_second;
@@ -270,7 +272,7 @@ struct admin_key_rate {
 struct admin_changes_ok {
     admin_caller_rate callers<KV_NODES_MAX>;
     admin_key_rate keys<KV_NODES_MAX>;
-    /* Changes of keys that you may not read. They are not part of the lists. */
+    /* Writes to keys that you may not read. These are left out of both lists. */
     double hidden_per_second;
 };
 
@@ -293,48 +295,48 @@ program ADMIN_PROGRAM {
         /* Return the challenge for ADMIN_PROVE. */
         admin_challenge ADMIN_CHALLENGE(void) = 1;
 
-        /* Prove that you have the cluster key. Returns true if it is the right one. */
+        /* Prove that you have the cluster key. Return true if the proof is valid. */
         bool ADMIN_PROVE(admin_proof) = 2;
 
-        /* List the members, as the leader sees them. If there is no leader, or it does not answer,
-           list them as this node knows them. */
+        /* List the members as the leader sees them, or as this node does if there is no leader or
+           it does not reply. */
         admin_members_reply ADMIN_MEMBER_LIST(admin_call) = 3;
 
-        /* These three change the members, and return the new list. They fail with KV_NO_QUORUM if
-           the cluster could lose its quorum, and with KV_BUSY while another change is in progress
-           or a learner has not caught up. */
+        /* These three calls change the membership and return the new member list. They fail with
+           KV_NO_QUORUM if the cluster could lose its quorum, and with KV_BUSY while another
+           membership change is in progress or a learner has not caught up. */
         admin_members_reply ADMIN_MEMBER_ADD(admin_member_add_args) = 4;
         admin_members_reply ADMIN_MEMBER_PROMOTE(admin_member_args) = 5;
         admin_members_reply ADMIN_MEMBER_REMOVE(admin_member_args) = 6;
 
-        /* Transfer leadership to another voter. The reply comes when it leads. */
+        /* Transfer leadership to another voter. The reply is sent once it has become leader. */
         admin_move_leader_reply ADMIN_MOVE_LEADER(admin_move_leader_args) = 7;
 
-        /* Read a snapshot of this node. */
+        /* Download a snapshot from this node. */
         admin_snapshot_reply ADMIN_SNAPSHOT(admin_snapshot_args) = 8;
 
-        /* Hash the data of this node. */
+        /* Hash this node's data. */
         admin_hash_reply ADMIN_HASH(admin_hash_args) = 9;
 
-        /* Return the policy in force. */
+        /* Return the current access policy. */
         admin_policy_reply ADMIN_POLICY_GET(admin_call) = 10;
 
-        /* Replace the policy. The reply comes when all members that can be reached follow it, or
-           names those that do not. */
+        /* Replace the access policy. The reply is sent once all reachable members enforce it, or
+           else lists the members that do not. */
         admin_policy_reply ADMIN_POLICY_SET(admin_policy_set_args) = 11;
 
-        /* Return how the node sees the caller. Everyone may ask, also without the cluster key. */
+        /* Return the caller's identity as the node sees it. Does not require the cluster key. */
         admin_whoami_reply ADMIN_WHOAMI(admin_call) = 12;
 
-        /* Return who changes which keys of those that you may read. Everyone may ask, also without
+        /* Return write rates by caller and by key, for the keys that you may read. Does not require
            the cluster key. */
         admin_changes_reply ADMIN_CHANGES(admin_call) = 13;
 
-        /* Log in, and return how the node now sees the caller. All later calls on this connection,
-           also those of kv.x, have the rights of the account, unless they have a Kerberos ticket.
-           If its password changes, the node closes the connection. Fails with KV_DENIED for a wrong
-           name or password, and unless the connection has TLS or stays on the node's host. Fails
-           with KV_BUSY if too many logins are waiting. */
+        /* Log in and return the caller's new identity. Later calls on this connection, including
+           those in kv.x, have the account's permissions unless they carry a Kerberos ticket. The
+           node closes the connection if the account's password changes. Fails with KV_DENIED if the
+           name or password is wrong, or if the connection neither uses TLS nor comes from the
+           node's own host. Fails with KV_BUSY if too many logins are pending. */
         admin_whoami_reply ADMIN_LOGIN(admin_login_args) = 14;
     } = 1;
 } = 0x31230012;

@@ -1,13 +1,13 @@
 /*
  * A calculator for 32-bit integers: program 0x31230000.
  *
- * Version 1 returns an `int`. If the result does not fit, the call fails with SYSTEM_ERR.
+ * Version 1 returns a plain `int`. If the result overflows, the call fails with SYSTEM_ERR.
  *
- * Version 2 adds DIVIDE, and returns a status with each result. A server offers both versions on
- * the same port, so clients for version 1 keep working.
+ * Version 2 adds DIVIDE and returns a status with each result. The server offers both versions on
+ * the same port, so version 1 clients keep working.
  */
 
-/* Status of a calculation in version 2. Later servers may send others. */
+/* Status codes of version 2. Future servers may add more. */
 const CALC_OK = 0;
 const CALC_DIVISION_BY_ZERO = 1;
 const CALC_OVERFLOW = 2;
@@ -19,7 +19,7 @@ struct operands {
     int b;
 };
 
-/* The result of version 2. With the default arm, old clients can read a new status. */
+/* A version 2 result. The default arm lets old clients decode new status codes. */
 union answer switch (int status) {
 case CALC_OK:
     int value;
@@ -47,7 +47,7 @@ program CALC_PROG {
         answer SUBTRACT(operands) = 2;
         /* a * b */
         answer MULTIPLY(operands) = 3;
-        /* a / b, rounded towards zero as in C */
+        /* a / b, truncated toward zero as in C */
         answer DIVIDE(operands) = 4;
     } = 2;
 } = 0x31230000;

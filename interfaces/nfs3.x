@@ -170,7 +170,8 @@ case FALSE:
     void;
 };
 
-/* Attributes before a change. They tell a client whether its cached data was still valid. */
+/* A file's attributes before an operation, which tell a client whether its cache was still
+   valid. */
 struct wcc_attr {
     uint64 size;
     nfstime3 mtime;
@@ -342,7 +343,7 @@ struct WRITE3args {
     opaque data<>;
 };
 
-/* If `verf` changes, the server may have lost data that was not committed. Send it again. */
+/* If `verf` changes, the server may have lost uncommitted data, which the client must resend. */
 struct WRITE3resok {
     wcc_data file_wcc;
     uint32 count;
@@ -482,7 +483,8 @@ default:
     post_op_attr dir_attributes;
 };
 
-/* `dircount` limits the bytes of names, cookies and file ids, `maxcount` those of the result. */
+/* `dircount` limits the total size of names, cookies and file ids; `maxcount` limits the size of
+   the whole result. Both are in bytes. */
 struct READDIRPLUS3args {
     nfs_fh3 dir;
     uint64 cookie;
@@ -518,7 +520,7 @@ default:
     post_op_attr dir_attributes;
 };
 
-/* Bytes and files: in total, free, and available to the caller. */
+/* Byte and file counts: total, free, and available to the caller. */
 struct FSSTAT3resok {
     post_op_attr obj_attributes;
     uint64 tbytes;

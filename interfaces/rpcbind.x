@@ -1,10 +1,10 @@
 /*
  * rpcbind and the older portmapper: program 100000 (RFC 1833).
  *
- * Version 2 uses ports, versions 3 and 4 use universal addresses.
+ * Version 2 uses port numbers; versions 3 and 4 use universal addresses.
  */
 
-/* The RFC sets no limits on lengths. */
+/* The RFC sets no length limits. */
 
 /* RFC 1833 section 3.1: protocol numbers of version 2. */
 const IPPROTO_TCP = 6;
@@ -113,7 +113,7 @@ program RPCBPROG {
         string RPCBPROC_GETADDR(rpcb) = 3;
         rpcblist_ptr RPCBPROC_DUMP(void) = 4;
         rpcb_rmtcallres RPCBPROC_CALLIT(rpcb_rmtcallargs) = 5;
-        /* Return the seconds since 1970-01-01 UTC. */
+        /* Return the time in seconds since 1970-01-01 UTC. */
         unsigned int RPCBPROC_GETTIME(void) = 6;
         rpcb_netbuf RPCBPROC_UADDR2TADDR(string) = 7;
         string RPCBPROC_TADDR2UADDR(rpcb_netbuf) = 8;
@@ -127,7 +127,7 @@ program RPCBPROG {
         unsigned int RPCBPROC_GETTIME(void) = 6;
         rpcb_netbuf RPCBPROC_UADDR2TADDR(string) = 7;
         string RPCBPROC_TADDR2UADDR(rpcb_netbuf) = 8;
-        /* Like GETADDR, but only for exactly this version. */
+        /* Like GETADDR, but the version must match exactly. */
         string RPCBPROC_GETVERSADDR(rpcb) = 9;
         rpcb_rmtcallres RPCBPROC_INDIRECT(rpcb_rmtcallargs) = 10;
         /* Return all transports of the version in the caller's address family. */

@@ -1,9 +1,9 @@
 /*
  * RPCSEC_GSS, version 1 (RFC 2203 §5).
  *
- * There are three differences to the RFC. The credential is a struct, as version 1 is the only one.
- * Its service is a number, because servers ignore it while a context is created. Arguments and
- * results are opaque here, since their type depends on the procedure.
+ * This file differs from the RFC in three ways. The credential is a struct, because version 1 is
+ * the only version. Its service is an integer, because servers ignore it during context creation.
+ * Arguments and results are opaque, because their types depend on the procedure.
  */
 
 const RPCSEC_GSS_VERS_1 = 1;
@@ -44,13 +44,13 @@ struct rpc_gss_init_res {
     opaque gss_token<>;
 };
 
-/* Arguments or a result with a checksum. Both fields cover a sequence number, too. */
+/* Integrity-protected arguments or results. Both fields also cover a sequence number. */
 struct rpc_gss_integ_data {
     opaque databody_integ<>;
     opaque checksum<>;
 };
 
-/* Encrypted arguments or an encrypted result. */
+/* Encrypted arguments or results. */
 struct rpc_gss_priv_data {
     opaque databody_priv<>;
 };

@@ -1,12 +1,12 @@
 /*
- * VXI-11, the TCP/IP Instrument Protocol, revision 1.0: commands and replies of laboratory
- * instruments, locks, and service requests.
+ * VXI-11, the TCP/IP Instrument Protocol, revision 1.0. It carries commands, replies, locks and
+ * service requests for laboratory instruments.
  *
- * Create a link first. Instruments with one device call it "inst0". End each command with the flag
- * WRITE_END. Times are in milliseconds.
+ * Create a link first; on a single-device instrument, the device name is "inst0". Set WRITE_END on
+ * the last write of each command. Timeouts are in milliseconds.
  */
 
-/* Errors. An instrument can send others, too. */
+/* Error codes. An instrument may return others. */
 const NO_ERROR = 0;
 const SYNTAX_ERROR = 1;
 const DEVICE_NOT_ACCESSIBLE = 3;
@@ -23,16 +23,16 @@ const INVALID_ADDRESS = 21;
 const ABORTED = 23;
 const CHANNEL_ALREADY_ESTABLISHED = 29;
 
-/* Flag: wait up to lock_timeout until another link releases its lock. */
+/* Flag: wait up to lock_timeout for another link to release its lock. */
 const WAIT_FOR_LOCK = 1;
 
-/* Flag of a write: the command is complete. */
+/* Write flag: the command is complete. */
 const WRITE_END = 8;
 
-/* Flag of a read: it ends after the character `terminator`. */
+/* Read flag: stop after the `terminator` character. */
 const USE_TERMINATOR = 128;
 
-/* Reasons why a read ends. */
+/* Reasons why a read ended. */
 const READ_COUNT_REACHED = 1;
 const READ_TO_TERMINATOR = 2;
 const READ_TO_END = 4;
@@ -48,7 +48,7 @@ struct link_answer {
     int error;
     int link;
     unsigned int abort_port; /* of DEVICE_ASYNC, over TCP */
-    unsigned int max_write; /* bytes that one write may have */
+    unsigned int max_write; /* maximum bytes per write */
 };
 
 struct write_request {
@@ -97,7 +97,7 @@ struct lock_request {
     unsigned int lock_timeout;
 };
 
-/* Turns service requests on or off. The instrument sends `handle` with each. */
+/* Enables or disables service requests. The instrument includes `handle` in each one. */
 struct service_request_switch {
     int link;
     bool enable;
@@ -123,7 +123,7 @@ struct command_answer {
 
 enum channel_transport { CHANNEL_TCP = 0, CHANNEL_UDP = 1 };
 
-/* The client's server for DEVICE_INTR, which the instrument connects to. */
+/* Address of the client's DEVICE_INTR server, which the instrument connects to. */
 struct interrupt_channel {
     unsigned int host; /* IPv4 */
     unsigned short port;
@@ -156,7 +156,7 @@ program DEVICE_CORE {
     } = 1;
 } = 0x0607AF;
 
-/* Has a connection of its own, so that it can interrupt a call of DEVICE_CORE. */
+/* Uses a separate connection, so that it can abort a DEVICE_CORE call in progress. */
 program DEVICE_ASYNC {
     version DEVICE_ASYNC_1 {
         int DEVICE_ABORT(int) = 1;

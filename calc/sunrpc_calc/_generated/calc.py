@@ -2,10 +2,10 @@
 
 A calculator for 32-bit integers: program 0x31230000.
 
-Version 1 returns an `int`. If the result does not fit, the call fails with SYSTEM_ERR.
+Version 1 returns a plain `int`. If the result overflows, the call fails with SYSTEM_ERR.
 
-Version 2 adds DIVIDE, and returns a status with each result. A server offers both versions on
-the same port, so clients for version 1 keep working.
+Version 2 adds DIVIDE and returns a status with each result. The server offers both versions on
+the same port, so version 1 clients keep working.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if typing.TYPE_CHECKING:
 
 _rt.require_api(1)
 
-# Status of a calculation in version 2. Later servers may send others.
+# Status codes of version 2. Future servers may add more.
 CALC_OK: typing.Final[int] = 0
 CALC_DIVISION_BY_ZERO: typing.Final[int] = 1
 CALC_OVERFLOW: typing.Final[int] = 2
@@ -97,7 +97,7 @@ class answer_default(msgspec.Struct, frozen=True, gc=False):
         return _rt.unpack_arm(cls, unpack_answer, data, limit)
 
 
-# The result of version 2. With the default arm, old clients can read a new status.
+# A version 2 result. The default arm lets old clients decode new status codes.
 answer: typing.TypeAlias = (
     answer_CALC_OK | answer_CALC_DIVISION_BY_ZERO | answer_CALC_OVERFLOW | answer_default
 )
@@ -277,7 +277,7 @@ class CALC_V2Client(_rt.GeneratedClient):
         return caller.call(_CALC_V2_MULTIPLY, pack_operands(arg, caller.limit), timeout)
 
     def DIVIDE(self, arg: operands, *, timeout: float | None = None) -> answer:
-        """a / b, rounded towards zero as in C"""
+        """a / b, truncated toward zero as in C"""
         caller = self._caller
         return caller.call(_CALC_V2_DIVIDE, pack_operands(arg, caller.limit), timeout)
 
@@ -324,7 +324,7 @@ class CALC_V2AsyncClient(_rt.GeneratedAsyncClient):
         return await caller.call(_CALC_V2_MULTIPLY, pack_operands(arg, caller.limit), timeout)
 
     async def DIVIDE(self, arg: operands, *, timeout: float | None = None) -> answer:
-        """a / b, rounded towards zero as in C"""
+        """a / b, truncated toward zero as in C"""
         caller = self._caller
         return await caller.call(_CALC_V2_DIVIDE, pack_operands(arg, caller.limit), timeout)
 
@@ -369,7 +369,7 @@ class CALC_V2Server(_rt.GeneratedServer):
         raise _rt.unimplemented(_CALC_V2_MULTIPLY)
 
     def DIVIDE(self, arg: operands, context: _rt.Context, /) -> answer | _Future[answer]:
-        """a / b, rounded towards zero as in C"""
+        """a / b, truncated toward zero as in C"""
         raise _rt.unimplemented(_CALC_V2_DIVIDE)
 
 
@@ -413,7 +413,7 @@ class CALC_V2AsyncServer(_rt.GeneratedAsyncServer):
         raise _rt.unimplemented(_CALC_V2_MULTIPLY)
 
     async def DIVIDE(self, arg: operands, context: _rt.Context, /) -> answer:
-        """a / b, rounded towards zero as in C"""
+        """a / b, truncated toward zero as in C"""
         raise _rt.unimplemented(_CALC_V2_DIVIDE)
 
 

@@ -2,9 +2,9 @@
 
 ONC RPC messages, version 2 (RFC 5531 §8.2, §9, Appendix A).
 
-There are three differences to the RFC. Inline unions and structs have names, because rpcgen in C
-requires that. Arguments and results are not part of the messages. Fields for an auth_flavor or
-auth_stat are numbers, so that new ones can be decoded.
+This file differs from the RFC in three ways. Inline unions and structs are named, because the C
+rpcgen requires it. Arguments and results are not part of the messages. auth_flavor and auth_stat
+fields are integers, so that new values can be decoded.
 """
 
 from __future__ import annotations
@@ -179,7 +179,7 @@ class call_body(msgspec.Struct, frozen=True, gc=False):
 
 
 class mismatch_info(msgspec.Struct, frozen=True, gc=False):
-    """The lowest and highest version that the server has."""
+    """The lowest and highest versions that the server supports."""
 
     low: int
     high: int

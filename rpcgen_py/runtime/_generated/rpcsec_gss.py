@@ -2,9 +2,9 @@
 
 RPCSEC_GSS, version 1 (RFC 2203 §5).
 
-There are three differences to the RFC. The credential is a struct, as version 1 is the only one.
-Its service is a number, because servers ignore it while a context is created. Arguments and
-results are opaque here, since their type depends on the procedure.
+This file differs from the RFC in three ways. The credential is a struct, because version 1 is
+the only version. Its service is an integer, because servers ignore it during context creation.
+Arguments and results are opaque, because their types depend on the procedure.
 """
 
 from __future__ import annotations
@@ -155,7 +155,7 @@ class rpc_gss_init_res(msgspec.Struct, frozen=True, gc=False):
 
 
 class rpc_gss_integ_data(msgspec.Struct, frozen=True, gc=False):
-    """Arguments or a result with a checksum. Both fields cover a sequence number, too."""
+    """Integrity-protected arguments or results. Both fields also cover a sequence number."""
 
     databody_integ: bytes
     checksum: bytes
