@@ -1,8 +1,9 @@
 #!/usr/bin/env -S python3 -IS
-"""The image's health check: it asks /readyz of the container's node, and exits with 0 or 1.
+"""The image's health check, which queries the node's /readyz endpoint and exits with 0 or 1.
 
-It reads the port and TLS from the options and variables of the running `kvd`. It runs every few
-seconds, so it imports little: `kvctl health` takes several times as long to start.
+The port and TLS settings come from the command line and environment of the running `kvd`. The check
+runs every few seconds, so it keeps imports to a minimum; `kvctl health` takes several times as long
+to start.
 """
 
 # ruff: noqa: PTH115, PTH118, PTH123, PTH208 (pathlib is slow to import)
@@ -12,7 +13,7 @@ import socket
 import sys
 
 TIMEOUT = 4.0
-"""Seconds to wait for the node, a little less than Docker waits for this program."""
+"""Seconds to wait for the node, slightly less than Docker's timeout for the check."""
 
 
 def read_text(path: str) -> str:
@@ -22,21 +23,21 @@ def read_text(path: str) -> str:
 
 
 def find_node() -> str:
-    """Return the directory in /proc of this container's first `kvd`."""
-    container = os.readlink("/proc/self/ns/mnt")  # with --pid=host, /proc also has other nodes
+    """Return the /proc directory of the first `kvd` process in this container."""
+    container = os.readlink("/proc/self/ns/mnt")  # with --pid=host, /proc also lists other nodes
     for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdecimal()):
         process = f"/proc/{pid}"
         try:
             is_node = read_text(f"{process}/comm") == "kvd\n"
             if is_node and os.readlink(f"{process}/ns/mnt") == container:
                 return process
-        except OSError:  # it has ended, or belongs to another user
+        except OSError:  # the process has exited or belongs to another user
             continue
     sys.exit("kvd is not running")
 
 
 def option_values(process: str, option: str) -> list[str]:
-    """Return the values of an option on the command line of `process`, or else in its variable."""
+    """Return an option's values from the command line of `process`, or else its environment."""
     words: list[str] = []
     for word in read_text(f"{process}/cmdline").split("\0"):
         if word.startswith("@"):
@@ -79,7 +80,7 @@ def main() -> int:
     if option_values(process, "--tls-cert"):
         import ssl
 
-        # The request has no secret, and stays in the container.
+        # Skip verification: the request holds no secrets and never leaves the container.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
