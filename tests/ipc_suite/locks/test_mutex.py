@@ -194,20 +194,25 @@ def test_acquire_ends_by_timeout_or_signal(name: str) -> None:
 def test_interrupted_acquire_leaves_mutex_free(name: str) -> None:
     """Interrupt a waiting thread just before it gets the mutex, which must be free afterwards."""
     mutex = Mutex(name)
+    is_held, may_interrupt = threading.Semaphore(0), threading.Semaphore(0)
+
+    def hold() -> None:
+        with mutex:
+            is_held.release()
+            may_interrupt.acquire()  # outside `pytest.raises`, the signal would end the whole run
+            time.sleep(0.02)
+            os.kill(os.getpid(), signal.SIGINT)
+
+    def acquire() -> None:
+        may_interrupt.release()
+        mutex.acquire()
+
     for _ in range(5):
-        is_held = threading.Event()
-
-        def hold(is_held: threading.Event = is_held) -> None:
-            with mutex:
-                is_held.set()
-                time.sleep(0.02)
-                os.kill(os.getpid(), signal.SIGINT)
-
         holder = threading.Thread(target=hold)
         holder.start()
-        is_held.wait()
+        is_held.acquire()
         with pytest.raises(KeyboardInterrupt):
-            mutex.acquire()
+            acquire()
         holder.join()
         assert mutex.acquire(blocking=False)
         mutex.release()
