@@ -147,6 +147,7 @@ def test_async_or_uncallable_policy_is_rejected(create: Any) -> None:
             create(policy=policy)
 
 
+@pytest.mark.core
 def test_require_auth_sys() -> None:
     connect_as = partial(connect_to, Adder(), policy=require_auth_sys)
     with CALC_V1Client(connect_as(auth=AuthSys(0, 0))) as client:
