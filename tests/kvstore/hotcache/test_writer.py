@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import given
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
@@ -20,6 +21,8 @@ from tests.kvstore.hotcache.in_memory_cache import (
     holds,
     item,
 )
+
+pytestmark = pytest.mark.core
 
 STORED_KEYS = [b"key/%d" % number for number in range(20)]
 REVISION = 77
