@@ -140,6 +140,32 @@ def test_damage_in_batch_of_zeros_is_detected(size: int) -> None:
         )
 
 
+def test_damage_in_each_field_of_newest_batch_is_detected() -> None:
+    sample = SampleLog([10], [8])
+    content = sample.disk.files()[sample.last_segment]
+    for offset in (*range(0, 72, 8), *range(sample.start, sample.end, 4), sample.end - 1):
+        expect_corruption(
+            sample.overwrite(sample.last_segment, offset, bytes([content[offset] ^ 0x10]))
+        )
+
+
+def test_repeated_batch_is_rejected() -> None:
+    sample = SampleLog([10], [8])
+    batch = sample.disk.files()[sample.last_segment][sample.start : sample.end]
+    error = expect_corruption(sample.overwrite(sample.last_segment, sample.end, batch))
+    assert error.problem == "found batch 2 instead of batch 3"
+
+
+@pytest.mark.parametrize(("start", "end"), [(SECTOR + 300, 4096), (2 * SECTOR, 3 * SECTOR)])
+def test_rest_of_torn_batch_is_not_overwritten(start: int, end: int) -> None:
+    """It would follow the next, shorter batch, and look like damage."""
+    sample = SampleLog([10], [2000])
+    disk = sample.overwrite(sample.last_segment, start, bytes(end - start))
+    with open_or_create(disk) as wal:
+        wal.append([entry(6, 2, b"on")])
+    assert read_log_content(disk) == sample.before.append([entry(6, 2, b"on")])
+
+
 FIRST_SIZES = [0, *range(280, 384, 4)]
 """Sizes of the first entry, so that the next batch begins at each offset around a sector's end."""
 

@@ -34,6 +34,8 @@ from tests.kvstore.storage.faulty_disk import Crash, Fault, FaultyDisk, fail_at_
 from tests.kvstore.storage.reference_log import OWNER
 from tests.kvstore.storage.snapshot_stores import DIRECTORY, MEMBERS, open_store
 
+pytestmark = pytest.mark.core
+
 Content = tuple[raft.snapshot_metadata, tuple[bytes, ...]] | None
 
 
@@ -196,6 +198,40 @@ def try_third_snapshot(store: SnapshotStore, *, receive: bool) -> bool:
     return True
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_finished_snapshot_survives_power_loss(seed: int) -> None:
+    disk = FaultyDisk(seed)
+    receive(open_store(disk), 30, THIRD_BYTES)
+    disk.lose_power()
+    assert read_newest(open_store(disk)) == (point_at(30), THIRD)
+    write_snapshot(open_store(disk), 40, SECOND)
+    disk.lose_power()
+    assert read_newest(open_store(disk)) == (point_at(40), SECOND)
+
+
+def test_newest_and_retained_snapshots_are_kept() -> None:
+    disk = FaultyDisk(1)
+    store = open_store(disk)
+    for index in (0x100, 9, 0x10, 0x20):
+        write_snapshot(store, index, SECOND)
+    store.remove_old(retained=[point_at(0x10)])
+    assert store.newest().point == point_at(0x100)
+    assert {path.name for path in disk.files()} == {
+        snapshot_name(point_at(index)) for index in (0x10, 0x100)
+    }
+
+
+def test_damaged_block_is_not_sent() -> None:
+    disk = FaultyDisk(1)
+    disk.put(THIRD_PATH, THIRD_BYTES.replace(b"third", b"thirD", 1))
+    file = open_store(disk).newest().open()
+    start = THIRD_BYTES.index(THIRD[1]) - 8  # each block has a header of 8 bytes
+    assert file.read(0, start) == THIRD_BYTES[:start]
+    for _ in range(2):
+        with pytest.raises(CorruptionError):
+            file.read(start, 1)
+
+
 def test_aborted_snapshot_leaves_no_file() -> None:
     disk = FaultyDisk(1)
     store = open_store(disk)
@@ -348,6 +384,13 @@ def test_other_format_is_rejected(file_format: bytes) -> None:
     disk.put(THIRD_PATH, bytes(header) + crc32(header).to_bytes(4, "big") + rest)
     with pytest.raises(UnsupportedFormatError, match="run the version that wrote it"):
         open_store(disk).newest()
+
+
+def test_snapshot_of_another_cluster_is_rejected() -> None:
+    disk = FaultyDisk(1)
+    disk.put(THIRD_PATH, THIRD_BYTES)
+    with pytest.raises(WrongOwnerError):
+        SnapshotStore(disk, DIRECTORY, LogOwner(5, OWNER.node_id)).newest()
 
 
 def test_renamed_snapshot_is_rejected() -> None:

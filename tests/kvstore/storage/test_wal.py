@@ -478,6 +478,78 @@ def test_large_append_on_full_disk(*, is_restored: bool) -> None:
     assert failures > 5
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_each_step_survives_power_loss(seed: int) -> None:
+    disk, log = FaultyDisk(seed), EMPTY
+    wal = open_or_create(disk)
+    for act, change_model in SCENARIO:
+        act(wal)
+        log = change_model(log)
+        assert not disk.has_unsynced_writes
+        copy = disk.copy()
+        copy.lose_power()
+        assert read_content(copy) == log
+
+
+def test_log_is_unusable_after_failed_sync() -> None:
+    disk = FaultyDisk(1)
+    wal = open_with_entries(disk)
+    disk.sync_fails_in = 0
+    for act, _ in (append(1, 8, [9]), append(1, 8, [9]), compact(2, 1)):
+        with pytest.raises(LogUnusableError):
+            act(wal)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_reopened_log_makes_last_batch_durable(seed: int) -> None:
+    """After a failed sync, the next process may read a batch that is only in the page cache."""
+    disk = FaultyDisk(seed)
+    wal = open_with_entries(disk)
+    disk.sync_fails_in = 0
+    with pytest.raises(LogUnusableError):
+        wal.append([entry(1, 8, b"x" * 2000)])
+    disk.kill()
+    last_index = open_or_create(disk).last_index
+    disk.lose_power()
+    assert read_content(disk).last_index == last_index
+
+
+@pytest.mark.parametrize("index", range(1, 7))
+def test_compaction_keeps_segments_with_later_entries(index: int) -> None:
+    disk, entries = FaultyDisk(1), [entry(1, i, b"x" * 1500) for i in range(1, 7)]
+    with open_or_create(disk) as wal:
+        for log_entry in entries:  # two fit in a segment
+            wal.append([log_entry], LARGE_STATE if log_entry.index == 1 else None)
+        wal.compact(SnapshotPoint(index, 1))
+        wal.compact(SnapshotPoint(index - 1, 1))  # does nothing
+    point = SnapshotPoint(index, 1)
+    assert read_content(disk) == LogContent(point, tuple(entries[index:]), LARGE_STATE)
+    assert len(disk.files()) == max(3 - index // 2, 1)
+
+
+def test_older_snapshot_does_not_replace_log() -> None:
+    with open_with_entries(FaultyDisk(1)) as wal:
+        wal.compact(SnapshotPoint(5, 1))
+        for point in (SnapshotPoint(4, 1), SnapshotPoint(5, 2)):
+            with pytest.raises(ValueError, match="is not newer"):
+                wal.append(restored=point)
+        with pytest.raises(ValueError, match="compacted to 5"):
+            wal.append([entry(2, 5, b"")])
+
+
+def test_rewritten_log_keeps_term_and_vote() -> None:
+    disk, point = FaultyDisk(1), SnapshotPoint(6, 3)
+    with open_with_entries(disk) as wal:
+        wal.append(LARGE, LARGE_STATE)
+        path = sorted(disk.files())[1]
+        disk.forget(path)
+        assert wal.missing_files() == {path}
+        wal.rewrite(point, LARGE[3:])
+        assert not wal.missing_files()
+    disk.lose_power()
+    assert read_content(disk) == LogContent(point, tuple(LARGE[3:]), State(3, vote=2, commit=6))
+
+
 def test_gap_in_entries_is_rejected(tmp_path: Path) -> None:
     with Wal.create(tmp_path / "wal", OWNER, segment_size=SEGMENT_SIZE) as wal:
         wal.append([numbered_entry(1), numbered_entry(2)])
