@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import starmap
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,10 +11,12 @@ from hypothesis import strategies as st
 from kvstore._generated import raft
 from kvstore.raft.configuration import (
     Configuration,
+    apply_conf_change,
     simple,
 )
 from kvstore.raft.errors import InvalidConfChangeError
 from kvstore.raft.progress import (
+    Tracker,
     VoteResult,
     joint_index,
     joint_vote,
@@ -30,6 +34,7 @@ from tests.kvstore.raft.quorums import (
     reference_vote,
     voters,
 )
+from tests.kvstore.records import members
 
 pytestmark = pytest.mark.core
 
@@ -101,3 +106,67 @@ def test_simple_change_keeps_overlapping_majorities(
     for before in majorities(sorted(voters(roles))):
         for later in majorities(sorted(voters(after))):
             assert set(before) & set(later)
+
+
+ADD, REMOVE = raft.CONF_CHANGE_ADD_NODE, raft.CONF_CHANGE_REMOVE_NODE
+DEMOTE = raft.CONF_CHANGE_ADD_LEARNER_NODE
+START = Configuration(frozenset({1, 2}), learners=frozenset({3}))
+
+
+def change_of(
+    *steps: tuple[int, int], transition: int = raft.TRANSITION_AUTO
+) -> raft.conf_change_v2:
+    return raft.conf_change_v2(transition, tuple(starmap(raft.conf_change_single, steps)), b"")
+
+
+def joint(*voters: int, **learners: tuple[int, ...]) -> raft.conf_state:
+    return members(*voters, old=(1, 2), auto_leave=True, **learners)
+
+
+@pytest.mark.parametrize(
+    ("change", "expected", "new_members"),
+    [
+        (change_of((REMOVE, 3)), members(1, 2), set()),
+        (change_of((ADD, 3)), members(1, 2, 3), set()),
+        (change_of((ADD, 4), (DEMOTE, 5)), joint(1, 2, 4, learners=(3, 5)), {4, 5}),
+        (change_of((DEMOTE, 2), (ADD, 3)), joint(1, 3, later=(2,)), set()),
+        (change_of((DEMOTE, 2), (ADD, 2)), joint(1, 2, learners=(3,)), set()),
+        (change_of((DEMOTE, 2), (REMOVE, 2)), joint(1, learners=(3,)), set()),
+        (change_of((REMOVE, 3), (ADD, 3)), joint(1, 2, 3), {3}),
+        (
+            change_of((ADD, 3), transition=raft.TRANSITION_JOINT_EXPLICIT),
+            members(1, 2, 3, old=(1, 2)),
+            set(),
+        ),
+    ],
+)
+def test_change_gives_configuration(
+    change: raft.conf_change_v2, expected: raft.conf_state, new_members: set[int]
+) -> None:
+    result = apply_conf_change(START, change)
+    assert (result.configuration.conf_state(), result.new_members) == (expected, new_members)
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        (change_of((REMOVE, 1), (REMOVE, 2)), "removed all voters"),
+        (change_of((99, 1)), "unexpected conf type"),
+        (change_of(*((DEMOTE, node) for node in range(3, raft.MEMBERS_MAX + 2))), "more than"),
+        (change_of(), "non-joint"),
+    ],
+)
+def test_invalid_change_is_rejected(change: raft.conf_change_v2, error: str) -> None:
+    with pytest.raises(InvalidConfChangeError, match=error):
+        apply_conf_change(START, change)
+
+
+def test_joint_configuration_needs_both_majorities() -> None:
+    tracker = Tracker(max_count=1, max_bytes=0)
+    change = change_of((REMOVE, 1), (REMOVE, 2), (ADD, 3))
+    tracker.switch(apply_conf_change(START, change), last_index=9)
+    assert not tracker.singleton
+    for matches in ((5, 9, 9), (9, 9, 5)):
+        for progress, match in zip(tracker.progress.values(), matches, strict=True):
+            progress.match, progress.recent_active = match, match == 9
+        assert (tracker.committed(), tracker.quorum_active()) == (5, False)

@@ -21,8 +21,10 @@ from kvstore.storage.recovery import read_log
 from kvstore.storage.segment_format import (
     CONTINUED_SIZE,
     SECTOR,
+    TERM,
     LogOwner,
     RecordKind,
+    all_zero,
     pack_batch,
     unpack_segment_header,
 )
@@ -271,6 +273,39 @@ def test_missing_segment_is_rejected() -> None:
     assert (error.path, f"{3:016x}" in error.problem) == (second, True)
     with pytest.raises(LogNotFoundError):
         read_log(FaultyDisk(0), DIRECTORY, OWNER)
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        (RecordKind.ENTRY, 5, entry(5, 5, b"").to_xdr()),
+        (RecordKind.ENTRY, 2, entry(5, 2, b"").to_xdr()),
+        (RecordKind.COMPACTED, 1, TERM.pack(5)),
+        (RecordKind.COMPACTED, 4, TERM.pack(5)),
+        (RecordKind.RESTORED, 2, TERM.pack(5)),
+    ],
+    ids=["gap", "compacted entry", "older compaction", "compaction beyond end", "older snapshot"],
+)
+def test_contradicting_record_is_rejected(record: tuple[int, int, bytes]) -> None:
+    sample = SampleLog([1, 1, 1])
+    salt = unpack_segment_header(sample.disk.files()[sample.last_segment]).salt
+    batch = pack_batch(2, salt, [(RecordKind.COMPACTED, 2, TERM.pack(5)), record])
+    error = expect_corruption(sample.overwrite(sample.last_segment, sample.end, batch))
+    assert error.problem.startswith("cannot")
+
+
+@pytest.mark.parametrize("offset", [1, 1 << 19, (1 << 20) + 9])
+def test_single_byte_among_zeros_is_found(offset: int) -> None:
+    data = bytearray((1 << 20) + 10)
+    data[offset] = 1
+    assert not all_zero(data, 1, len(data))
+    assert all_zero(data, 0, offset)
+
+
+def test_missing_first_entry_is_rejected() -> None:
+    sample = SampleLog([2500], [2500])
+    error = expect_corruption(sample.remove(min(sample.disk.files())))
+    assert "begins with entry 2" in error.problem
 
 
 def test_missing_segment_with_vote_is_rejected() -> None:

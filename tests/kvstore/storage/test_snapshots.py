@@ -283,6 +283,18 @@ def test_snapshot_is_written_without_early_writeback(
     assert calls
 
 
+def test_long_snapshot_is_checked_while_it_arrives() -> None:
+    content = (b"a" * MAX_HEADER, b"b" * 9000, b"c" * 9000)
+    data, pieces = snapshot_bytes(30, content), []
+    receiver = open_store(FaultyDisk(1)).receive(point_at(30), len(data), pieces.append)
+    for offset in range(0, len(data) - 1, 1000):
+        write_and_check(receiver, data[offset : min(offset + 1000, len(data) - 1)])
+    assert tuple(pieces) == content
+    with pytest.raises(ValueError, match="received only"):
+        receiver.finish()
+    _write_and_finish(receiver, data[-1:])
+
+
 def test_bytes_out_of_order_are_rejected() -> None:
     store = open_store(FaultyDisk(1))
     receiver = store.receive(point_at(30), len(THIRD_BYTES), ignore_piece)
@@ -316,8 +328,9 @@ def test_snapshot_with_other_content_is_rejected() -> None:
             _write_and_finish(receiver, data)
         receiver.abort()
         assert read_newest(store) == (point_at(10), without_empty(*FIRST))
+    other_store = SnapshotStore(disk, DIRECTORY, LogOwner(5, OWNER.node_id))
     with pytest.raises(WrongOwnerError):
-        receive(SnapshotStore(disk, DIRECTORY, LogOwner(5, OWNER.node_id)), 30, THIRD_BYTES)
+        other_store.receive(point_at(30), len(THIRD_BYTES), ignore_piece).check(THIRD_BYTES)
 
 
 @pytest.mark.parametrize("length", [0, MAX_BLOCK + 1, 0xFFFFFFFF])

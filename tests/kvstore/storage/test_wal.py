@@ -550,6 +550,67 @@ def test_rewritten_log_keeps_term_and_vote() -> None:
     assert read_content(disk) == LogContent(point, tuple(LARGE[3:]), State(3, vote=2, commit=6))
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_reopened_log_makes_name_of_new_segment_durable(seed: int) -> None:
+    disk = FaultyDisk(seed)
+    wal = open_with_entries(disk)
+    disk.sync_fails_in = 1  # the new segment is synced, but not its directory
+    with pytest.raises(LogUnusableError):
+        wal.append([entry(1, 8, b"x" * 3200)])
+    disk.kill()
+    open_or_create(disk).append([entry(1, 8, b"acknowledged")])
+    disk.lose_power()
+    assert read_content(disk).last_index == 8
+
+
+def test_rest_of_failed_write_is_not_overwritten() -> None:
+    """It would follow the next, shorter batch, and look like damage."""
+    disk = FaultyDisk(1)
+    with open_with_entries(disk) as wal:
+        disk.capacity, disk.copy_on_write = disk.used, True
+        with pytest.raises(DiskFullError):
+            wal.append([entry(1, 8, b"x" * 2500)])
+        disk.capacity = None
+        wal.append([entry(2, 8, b"")])
+        assert wal.newest_segment == 2
+    assert read_content(disk).entries[7:] == (entry(2, 8, b""),)
+
+
+@pytest.mark.parametrize(
+    ("entries", "term", "is_unused"),
+    [([], 0, True), ([], 1, False), ([entry(0, 1, b"")], 0, False)],
+)
+def test_log_with_entry_or_term_is_used(
+    entries: list[raft.entry], term: int, is_unused: bool
+) -> None:
+    """A node replaces an unused log when it starts."""
+    disk = FaultyDisk(1)
+    with open_or_create(disk) as wal:
+        wal.append(entries, State(term, vote=0, commit=0))
+        assert wal.is_unused == read_log(disk, DIRECTORY, OWNER).log.is_unused == is_unused
+
+
+def test_replaced_files_are_not_written_to(tmp_path: Path) -> None:
+    with Wal.create(tmp_path / "wal", OWNER, segment_size=4096) as wal:
+        wal.prepare_segment()
+        (segment,) = wal.directory.glob("*.wal")
+        content = segment.read_bytes()
+        for path in (segment, wal.directory / "spare.tmp"):
+            path.unlink()
+            path.write_bytes(content)
+        assert wal.missing_files() == {segment}
+        wal.rewrite(SnapshotPoint(3, 1), LARGE[:1])
+    assert read_log(OsVfs(), wal.directory, OWNER).log.entries == LARGE[:1]
+
+
+def test_closed_log_has_no_open_files() -> None:
+    disk = FaultyDisk(1)
+    with open_with_entries(disk) as wal:
+        wal.append(LARGE)
+        wal.prepare_segment()
+    assert disk.open_files == 0
+
+
 def test_gap_in_entries_is_rejected(tmp_path: Path) -> None:
     with Wal.create(tmp_path / "wal", OWNER, segment_size=SEGMENT_SIZE) as wal:
         wal.append([numbered_entry(1), numbered_entry(2)])
