@@ -6,6 +6,7 @@ import pytest
 
 from kvstore._generated import command as commands
 from kvstore._generated import kv
+from kvstore.mvcc import leases
 from kvstore.mvcc.command_results import CLOCK_STEP_MAX_MS, ErrorResult
 from kvstore.mvcc.state_machine import StateMachine
 from tests.kvstore.changes import (
@@ -74,6 +75,21 @@ def test_rejected_transaction_leaves_keys_with_their_lease(state_machine: StateM
     assert isinstance(result, ErrorResult)
     leased_keys = state_machine.lease_ttl(1, b"", keys=True, after=b"").keys
     assert [leased.key for leased in leased_keys] == [b"b"]
+
+
+def test_keys_of_revoked_lease_stay_in_history(state_machine: StateMachine) -> None:
+    item = state_machine.get(b"", b"b", 0)
+    apply(state_machine, revoke(1))
+    assert state_machine.get(b"", b"b", 3) == item
+
+
+def test_leases_beyond_work_limit_remain_due(
+    state_machine: StateMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leases, "WORK_MAX", 2)  # just enough for lease 1
+    for change in (grant(2, ttl_ms=2000), advance_lease_clock(2000), expire(1, 2)):
+        apply(state_machine, change)
+    assert (state_machine.keys, state_machine.expired_leases().leases) == (0, (2,))
 
 
 def rule(start: bytes, stop: bytes, *namespaces: bytes) -> commands.command_rule:
