@@ -6,6 +6,7 @@ calls in turn.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Sequence
 from itertools import count
 from pathlib import Path
@@ -20,7 +21,7 @@ from kvstore.storage.recovery import read_log, stored_identity
 from kvstore.storage.stored_log import SnapshotPoint, StoredLog
 from kvstore.storage.vfs import OsVfs
 from kvstore.storage.wal import Wal
-from tests.kvstore.storage.faulty_disk import Crash, Fault, FaultyDisk, fail_at_each_call
+from tests.kvstore.storage.faulty_disk import Crash, Fault, FaultyDisk, GatedVfs, fail_at_each_call
 from tests.kvstore.storage.reference_log import (
     DIRECTORY,
     EMPTY,
@@ -498,6 +499,19 @@ def test_log_is_unusable_after_failed_sync() -> None:
     for act, _ in (append(1, 8, [9]), append(1, 8, [9]), compact(2, 1)):
         with pytest.raises(LogUnusableError):
             act(wal)
+
+
+@pytest.mark.parametrize("size", [9, 3200], ids=["batch", "continued record"])
+def test_failed_write_is_not_taken_for_full_disk(tmp_path: Path, size: int) -> None:
+    vfs = GatedVfs()
+    with Wal.create(tmp_path / "wal", OWNER, segment_size=4096, vfs=vfs) as wal:
+        wal.append([entry(1, 1, b"x" * 1000)])
+        vfs.write_error = errno.EIO
+        with pytest.raises(LogUnusableError, match="Input/output error"):
+            wal.append([entry(1, 2, b"x" * size)])
+        vfs.write_error = 0
+        with pytest.raises(LogUnusableError):
+            wal.rewrite(SnapshotPoint(1, 1), [])
 
 
 @pytest.mark.parametrize("seed", range(8))
