@@ -144,6 +144,14 @@ def test_reported_damage_is_repaired_first() -> None:
     assert not holds(cache.writer, key)
 
 
+def test_closings_of_gate_are_counted() -> None:
+    writer = InMemoryCache().writer
+    for _ in range(2):
+        writer.close_gate()
+        writer.open_gate()
+    assert writer.counters["gates"] == 2
+
+
 # More keys than three buckets of eight slots can hold.
 KEYS = [b"key/%d" % number for number in range(40)] + [b"\0", b"\0\0", b"long" * 20]
 keys = st.sampled_from(KEYS)
