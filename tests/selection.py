@@ -90,19 +90,20 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.hookimpl(specname="pytest_collection_modifyitems", trylast=True)  # after `-k` and `-m`
 def pytest_select_tests(config: pytest.Config, items: list[pytest.Item]) -> None:
+    tests = list(filter(_is_in_core, items)) if config.getoption("core") else items
     if path := config.getoption("skipped"):
-        items[:] = select_skipped(items, json.loads(path.read_text()))
-    if config.getoption("core"):
-        items[:] = filter(_is_in_core, items)
-    if not config.getoption("quick"):
-        return
-    named_files = config.stash.get(_NAMED_FILES, ())
-    slow_tests = {
-        item for item in items if item.get_closest_marker("slow") and item.path not in named_files
-    }
-    items[:] = [item for item in items if item not in slow_tests]
-    config.hook.pytest_deselected(items=list(slow_tests))
-    _slow_counts.update(str(item.path) for item in slow_tests)
+        tests = select_skipped(tests, json.loads(path.read_text()))
+    if config.getoption("quick"):
+        named_files = config.stash.get(_NAMED_FILES, ())
+        slow_tests = {
+            test
+            for test in tests
+            if test.get_closest_marker("slow") and test.path not in named_files
+        }
+        tests = [test for test in tests if test not in slow_tests]
+        _slow_counts.update(str(test.path) for test in slow_tests)
+    config.hook.pytest_deselected(items=list(set(items) - set(tests)))
+    items[:] = tests
     if hasattr(config, "workeroutput"):
         config.workeroutput[_DESELECTED_KEY] = dict(_slow_counts)
 

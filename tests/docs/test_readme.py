@@ -29,8 +29,6 @@ from tests.kvstore.cluster import TRANSCRIPT
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
 from tests.network_namespaces import PrivateHost, command, first_line
 
-pytestmark = pytest.mark.core
-
 CALCULATOR = (PROJECT / "calc/README.md").read_text()
 
 
@@ -46,7 +44,9 @@ def list_files(user: dict[str, str]) -> set[Path]:
 
 
 @pytest.mark.parametrize(
-    "text", [CLUSTER_IN_PYTHON, SERVICES, CALCULATOR], ids=["cluster", "services", "calc"]
+    "text",
+    [pytest.param(CLUSTER_IN_PYTHON, marks=pytest.mark.core), SERVICES, CALCULATOR],
+    ids=["cluster", "services", "calc"],
 )
 def test_examples_need_only_python(user: dict[str, str], text: str) -> None:
     home = Path(user["HOME"])
@@ -175,8 +175,9 @@ def test_demo_replaces_no_registration(host: PrivateHost, user: dict[str, str]) 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])
 def test_interrupted_demo_cleans_up(host: PrivateHost, user: dict[str, str], number: int) -> None:
+    words = host.inside("env", "--default-signal=HUP", *DEMO)  # the tests may run under nohup
     with subprocess.Popen(
-        host.inside(*DEMO), env=user, stdout=subprocess.PIPE, text=True, process_group=0
+        words, env=user, stdout=subprocess.PIPE, text=True, process_group=0
     ) as demo:
         assert demo.stdout is not None
         assert any(line.startswith("Registered") for line in demo.stdout)
@@ -202,14 +203,14 @@ def test_make_announces_slow_installation(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_make_retries_failed_installation(tmp_path: Path) -> None:
-    venv_python = tmp_path / "venv/bin/python"
+    venv_pip = tmp_path / "venv/bin/pip"
     offline = os.environ | {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": ""}
     for _ in range(2):
         result = run(
             "make",
             "--no-print-directory",
             f"VENV={tmp_path}/venv",
-            venv_python,
+            venv_pip,
             cwd=PROJECT,
             env=offline,
         )
