@@ -44,10 +44,7 @@ MAX_NODES: Final = 9
 _STATUS_PORT_OFFSET: Final = 100
 """Offset from a node's port to the preferred port of its status page."""
 
-_WITHOUT_EXTRA: Final = (
-    "the kv extra adds a status page, metrics, etcd's API and faster nodes; "
-    "add [kv] to your install command, and restart the cluster"
-)
+_KV_EXTRA: Final = "the kv extra adds a status page, metrics, etcd's API and faster nodes"
 
 GRACE: Final = 30.0
 """Seconds that a node gets to stop before it is killed. It may have to save deleted files first."""
@@ -332,7 +329,8 @@ def _await_leader(
             report(f"{ready} ready after {duration:.1f} s; node {leader_id} is the leader")
             urls = [reply.properties.get(STATUS_PAGE, "") for reply in replies]
             if not all(urls):
-                report(_WITHOUT_EXTRA)
+                install = "" if _can_serve_http() else "install it (pip install '.[kv]'), then "
+                report(f"{_KV_EXTRA}; {install}run kvctl cluster stop and start again")
                 return nodes
             report(f"status page: {leader.properties[STATUS_PAGE]}")
             endpoints = ",".join(url.removeprefix("http://").rstrip("/") for url in urls)
@@ -380,7 +378,7 @@ class _Progress:
 
 
 def _is_ready(reply: StatusReply) -> bool:
-    return reply.properties.get("ready") == "yes"
+    return reply.properties.get("ready") != "no"
 
 
 def _explain_delay(states: Sequence[NodeState]) -> tuple[list[LocalNode], str]:
