@@ -26,6 +26,18 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.flaky(reruns=0))
 
 
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Fail a rerun that skips or xfails, because only a pass shows that the test works."""
+    report = yield
+    if report.skipped and getattr(item, "execution_count", 1) > 1:
+        vars(report).pop("wasxfail", None)
+        report.outcome, report.longrepr = "failed", "the test failed, and its rerun did not pass"
+    return report
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown() -> Generator[None]:
     """Make a failed teardown final, because an earlier test may have broken a shared fixture."""

@@ -95,10 +95,13 @@ def pytest_select_tests(config: pytest.Config, items: list[pytest.Item]) -> None
         tests = select_skipped(tests, json.loads(path.read_text()))
     if config.getoption("quick"):
         named_files = config.stash.get(_NAMED_FILES, ())
+        is_last_failed = config.getoption("lf", default=False)
+        failed_tests = config.cache.get("cache/lastfailed", {}) if is_last_failed else {}
         slow_tests = {
             test
             for test in tests
-            if test.get_closest_marker("slow") and test.path not in named_files
+            if test.get_closest_marker("slow")
+            and not (test.path in named_files or test.nodeid in failed_tests)
         }
         tests = [test for test in tests if test not in slow_tests]
         _slow_counts.update(str(test.path) for test in slow_tests)

@@ -1,6 +1,6 @@
 """Whole `.x` files, whose generated codecs must agree with the interpreter, `rpcgen_py.dynamic`.
 
-The corpus is our own files in `interfaces`, plus real ones from `--corpus DIR` and Debian packages.
+The corpus is our own files in `interfaces`, plus real ones from `--corpus=DIR` and Debian packages.
 `make soak` draws more values.
 """
 
@@ -58,7 +58,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Create a test for each file, with the fixture `accepted` or `rejected`."""
     corpus = metafunc.config.getoption("corpus")
     corpus_directory = Path(corpus).resolve() if corpus else None
-    directories = {"interfaces": OWN_INTERFACES, "--corpus DIR": corpus_directory, **INSTALLED}
+    directories = {"interfaces": OWN_INTERFACES, "--corpus=DIR": corpus_directory, **INSTALLED}
     for fixture in {"accepted", "rejected"} & {*metafunc.fixturenames}:
         sources: list[Any] = []
         for name, directory in directories.items():

@@ -1,4 +1,4 @@
-"""RPC-with-TLS with OpenSSL, GnuTLS and libtirpc, through the programs in `--security-lab DIR`."""
+"""RPC-with-TLS with OpenSSL, GnuTLS and libtirpc, through the programs in `--security-lab=DIR`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.rpcgen_py.runtime.transport.harness import CLIENTS, SERVERS, connecti
 
 
 class SecurityPrograms(NamedTuple):
-    """The programs in `--security-lab DIR`: their sources, and the directory with the binaries."""
+    """The programs in `--security-lab=DIR`: their sources, and the directory with the binaries."""
 
     source: Path
     directory: Path
