@@ -84,6 +84,9 @@ class System(Protocol):
 )
 def system(request: pytest.FixtureRequest) -> Iterator[System]:
     """Yield a callable that runs a function on a simulated system, one process per test file."""
+    from tests.machine import require  # not in the simulated process
+
+    require("dev extra")  # for mypy's stubs
     system_options = SYSTEMS[request.param]
     context = get_context("forkserver")
     context.set_forkserver_preload([__name__])  # imports pytest, but nothing of the project

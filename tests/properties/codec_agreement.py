@@ -37,6 +37,7 @@ from rpcgen_py.runtime.interpreter.types import (
     select_arm,
 )
 from rpcgen_py.runtime.xdr import DEFAULT_LIMIT
+from tests.machine import require
 from tests.properties.generated_values import GeneratedValues
 from tests.properties.strategies import TypeValues, exact
 
@@ -200,6 +201,7 @@ def compile_and_import(
 
 def assert_strictly_typed(root: Path) -> None:
     """Run `mypy --strict` once on all packages under `root`."""
+    require("dev extra")
     mypy = [sys.executable, "-m", "mypy", "--strict", "--config-file=", "--no-error-summary"]
     process = subprocess.run(
         [*mypy, "--cache-dir", str(root / ".cache"), "."],
