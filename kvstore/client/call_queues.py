@@ -78,17 +78,12 @@ class CallQueues:
         clock: Callable[[], float],
         *,
         shares_timers: bool = False,
-        is_nested: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create events with `new_event`. The driver's `Sleep` steps must accept them.
 
         With `shares_timers`, a waiting call relies on the timer of the one ahead. Threads cannot:
         a signal handler may block that call, or Ctrl-C may end it without a wake-up.
-
-        `is_nested` returns True if the caller has interrupted another call, as a signal handler
-        can. Such a caller skips all queues, because the call ahead may be the interrupted one.
         """
-        self.is_nested = is_nested
         self.shares_timers = shares_timers
         self.new_event = new_event
         self.clock = clock
@@ -168,8 +163,6 @@ class CallQueue:
             holders.add(ref(deadline, holders.discard))
             return
         queues = self._queues
-        if queues.is_nested():
-            return
         patience = deadline.time - queues.clock()
         waiter = _Waiter(queues.new_event(), deadline.time, patience)
         with self._mutex:

@@ -215,7 +215,7 @@ def put_with_ttl(crowd: Crowd) -> Flow[Any]:
 
 def update_with_ttl(crowd: Crowd) -> Flow[Any]:
     runner, keeper = crowd.runner, LeaseKeeper(9.0)
-    key_locks = read_modify_write.KeyLockQueue(runner.queues)
+    key_locks = read_modify_write.KeyLockQueue(runner.queues, current_caller=object)
     return read_modify_write.update(
         runner, key_locks, "leased", lambda _: "v", "quorum", TIMEOUT, keeper
     )

@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 import kvstore
-from kvstore.client import call_queues
 from kvstore.client.leases import LeaseKeeper
-from kvstore.errors import StoreClosedError
+from kvstore.errors import DeadlineExceededError, StoreClosedError
 from tests.breakpoints import run_with_breakpoint
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.client.interruptions import CODE, IS_SOAK
@@ -66,15 +65,14 @@ def interrupt_everywhere(
                     return
 
 
-@pytest.mark.parametrize("is_first", [True, False], ids=["first call", "later call"])
-def test_nested_put_gets_its_own_result(cluster: Cluster, is_first: bool) -> None:
+def test_nested_put_gets_its_own_result(cluster: Cluster) -> None:
     revisions = []
 
     def put(store: kvstore.Store) -> None:
         revisions.append(store.put("key", "value").revision)
         assert store._driver.members.last_change_revision == max(revisions)  # noqa: SLF001
 
-    interrupt_everywhere(cluster, put, put, step_size=1, is_first=is_first)
+    interrupt_everywhere(cluster, put, put, step_size=1, is_first=False)
     assert sorted(revisions) == list(range(revisions[0], cluster.state_machine.revision + 1))
 
 
@@ -88,12 +86,21 @@ def test_nested_update_of_same_key_counts(cluster: Cluster) -> None:
     assert sorted(counts) == list(range(1, len(counts) + 1))
 
 
-def test_nested_get_skips_full_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    def get(store: kvstore.Store) -> None:
-        assert store.get("absent") is None
+def test_nested_put_times_out_behind_first_put(cluster: Cluster) -> None:
+    """The first write of a store has the only slot, and cannot continue while a handler runs."""
 
-    monkeypatch.setattr(call_queues, "MAX_CONCURRENT_READS", 1)
-    interrupt_everywhere(cluster, get, get, step_size=5, is_first=False)
+    def send_after_handler(*arguments: Any) -> object:
+        store._driver._send = send  # type: ignore[method-assign]  # noqa: SLF001
+        with pytest.raises(DeadlineExceededError) as caught:
+            store.put("nested", "value", timeout=0.05)
+        assert not caught.value.may_have_executed
+        return send(*arguments)
+
+    with kvstore.connect(cluster.servers, timeout=FOREVER) as store:
+        send = store._driver._send  # noqa: SLF001
+        store._driver._send = send_after_handler  # type: ignore[method-assign, assignment]  # noqa: SLF001
+        store.put("outer", "value")
+        assert store.get("nested") is None
 
 
 def test_nested_lock_is_acquired_or_refused(cluster: Cluster) -> None:
