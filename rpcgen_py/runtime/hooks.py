@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from contextvars import ContextVar, copy_context
 from inspect import iscoroutinefunction
-from threading import current_thread, main_thread
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from rpcgen_py.runtime.errors import RpcError
 from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.server_call import reraise_exit
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,8 +26,6 @@ log = rate_limited_logger(__name__)
 
 UNKNOWN: Final = "(unknown)"
 """The placeholder name for a procedure that the server does not have."""
-
-_EXITS: Final = (KeyboardInterrupt, SystemExit)
 
 current_call: Final[ContextVar[CallDetails | None]] = ContextVar(
     "rpcgen_py.current_call", default=None
@@ -166,7 +164,8 @@ class Observation:
                 error.is_from_client |= self.call.side == "client"
                 raise
             except BaseException as error:
-                # On a client, let exceptions such as KeyboardInterrupt propagate.
+                reraise_exit(error)
+                # A client's hook runs in the caller's thread or task, which may be cancelled.
                 if self.call.side == "client" and not isinstance(error, Exception):
                     raise
                 log.exception("%s: `before` of %r failed", self.call, hook)
@@ -193,8 +192,5 @@ class Observation:
             try:
                 run(self.call, result)
             except BaseException as error:
-                # Let a client's main thread exit, but never a server or a background thread.
-                is_exit = self.call.side == "client" and isinstance(error, _EXITS)
-                if is_exit and current_thread() is main_thread():
-                    raise
+                reraise_exit(error)
                 log.exception("%s: `%s` of %r failed", self.call, method, hook)
