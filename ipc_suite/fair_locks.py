@@ -14,7 +14,7 @@ from itertools import cycle
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from ipc_suite.errors import IpcTimeout
-from ipc_suite.lock_context import AsyncBlocks, FairLockContext
+from ipc_suite.lock_context import AsyncBlocks, FairLockContext, calling_frame
 from ipc_suite.mutex import (
     LOCK_SIZE,
     RobustLock,
@@ -210,10 +210,10 @@ class FairSemaphore(PickledByName):
             permits.pop().__exit__(*error)
 
     async def __aenter__(self) -> Permit:
-        return await self._blocks.enter(partial(self._hold_async, None))
+        return await self._blocks.enter(calling_frame(), partial(self._hold_async, None))
 
     async def __aexit__(self, *error: object) -> None:
-        self._blocks.exit(*error)
+        self._blocks.exit(calling_frame(), *error)
 
     def _acquire(self, timeout: float | None) -> Permit:
         context = self.permit(timeout)
