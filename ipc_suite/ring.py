@@ -33,8 +33,8 @@ take its place.
   them sees the other's store.
 
 **Several senders.** Any number of processes can send to a `SharedRingReceiver`, one message at a
-time. The word after the sender's state holds the id of the sender whose turn it is, or 0. If this
-sender is killed, the ring is still valid, so another one takes over its turn. Each sender has a
+time. The word after the sender's state is a lock: it holds the id of its holder, or 0. If this
+sender is killed, the ring is still valid, so another one takes over the lock. Each sender has a
 random id, and locks a byte of the file at a position given by that id, so that others notice when
 it dies. Process ids would not work, since containers that share /dev/shm can use the same ones.
 """
@@ -66,8 +66,8 @@ _TAIL, _LAP_END, _HEAD, _SENDER, _RECEIVER, _BEGINNING = (
     HEADER_SIZE + 64 * line for line in range(6)
 )
 
-TURN: Final = _SENDER + 4
-"""Offset of the word with the id of the sender whose turn it is."""
+HOLDER: Final = _SENDER + 4
+"""Offset of the word with the id of the sender that is sending."""
 
 _RUNNING, _SLEEPING, _CLOSED, _ABSENT = range(4)
 
@@ -370,7 +370,7 @@ on_fork(_abandon_all)
 _SENDER_LOCKS: Final = 1 << 32
 """The first of the bytes that senders lock, far beyond the end of the file."""
 
-_PAUSE: Final = 50e-6  # seconds between polls while a sender waits for its turn
+_PAUSE: Final = 50e-6  # seconds between polls while a sender waits for the lock
 _MAX_POLLS: Final = 6000 if len(os.sched_getaffinity(0)) > 1 else 0  # about 300 µs
 _SLEEPS_PER_POLL: Final = 16  # after this many sleeps, the receiver polls again
 
@@ -412,7 +412,7 @@ class SharedRingSender(RingSender):
         self, name: str, size: int = DEFAULT_SIZE, *, mode: int = 0o600, owner: int | None = None
     ) -> None:
         super().__init__(name, size, mode=mode, owner=owner)
-        self._turn = self._words.cell_u32(TURN)
+        self._holder = self._words.cell_u32(HOLDER)
         self._id = 0
         while not self._id or not lock_byte(self._shared.descriptor, _SENDER_LOCKS + self._id):
             self._id = int.from_bytes(os.urandom(4))
@@ -421,23 +421,23 @@ class SharedRingSender(RingSender):
         """Send a message. The timeout includes the time to wait for other senders."""
         self._check_open()
         try:
-            if self._turn.cas(0, self._id):  # it is another sender's turn
-                self._wait_for_turn(timeout)
+            if self._holder.cas(0, self._id):  # another sender holds the lock
+                self._wait_for_lock(timeout)
             self._position = self._tail.load()
             self._limit = 0  # other senders may have used the free space
             super().send(message, timeout)
         finally:
-            self._turn.cas(self._id, 0)
+            self._holder.cas(self._id, 0)
 
     def close(self) -> None:
         """Close this end. The receiver can still receive from others."""
         self.abandon()
 
-    def _wait_for_turn(self, timeout: float | None) -> None:
+    def _wait_for_lock(self, timeout: float | None) -> None:
         deadline = None if timeout is None else monotonic() + timeout
-        while holder := self._turn.cas(0, self._id):
+        while holder := self._holder.cas(0, self._id):
             is_alive = is_locked(self._shared.descriptor, _SENDER_LOCKS + holder)
-            if not is_alive and self._turn.cas(holder, self._id) == holder:
+            if not is_alive and self._holder.cas(holder, self._id) == holder:
                 return
             if deadline is not None and monotonic() >= deadline:
                 raise IpcTimeout("other senders did not finish in time")

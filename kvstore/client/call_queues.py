@@ -32,14 +32,14 @@ MAX_CONCURRENT_PAGES: Final = 7
 """Pages can have 4 MiB, and values 1.5 MiB. A node closes the connection if 128 MiB are unread."""
 
 CHECK_INTERVAL: Final = 1.0
-"""Seconds between checks of whether it is a caller's turn, where Ctrl-C can prevent a wake-up."""
+"""Seconds between checks of whether a caller may go on, where Ctrl-C can prevent a wake-up."""
 
 _MAX_LATENESS: Final = 0.01
 """Seconds by which a waiting call may give up too late. Equal timeouts differ by less."""
 
 
 class Deadline:
-    """The time at which a call gives up. Unless it `is_fixed`, waiting for a turn postpones it.
+    """The time at which a call gives up. Unless it `is_fixed`, waiting in a queue postpones it.
 
     Several calls may share one, but only one after the other.
     """
@@ -97,16 +97,16 @@ class CallQueues:
         self.grants = CallQueue(self, change_progress, MAX_CONCURRENT_CHANGES)
         self.urgent = CallQueue(self, change_progress, MAX_CONCURRENT_URGENT_CALLS)
 
-    def wait_for_turn(
+    def wait_until(
         self,
-        has_turn: Callable[[], bool],
+        is_ready: Callable[[], bool],
         event: WakeEvent,
         deadline: Deadline,
         progress: Iterable[Progress],
         check_interval: float = inf,
         patience: float | None = None,
     ) -> Flow[bool]:
-        """Wait until `has_turn` returns True, which `event` signals. Return False at `deadline`.
+        """Wait until `is_ready` returns True, which `event` signals. Return False at `deadline`.
 
         The time until the latest `progress` does not count: `deadline` moves to `patience` seconds
         after it. By default, those are the seconds that are left now.
@@ -118,7 +118,7 @@ class CallQueues:
                 progress_time = max(source.time for source in progress)
                 deadline.time = max(deadline.time, progress_time + patience)
             remaining = deadline.time - self.clock()
-            if remaining <= 0 or has_turn():
+            if remaining <= 0 or is_ready():
                 return remaining > 0
             yield Sleep(min(remaining, check_interval), event)
 
@@ -178,14 +178,14 @@ class CallQueue:
         if not needs_timer:
             yield Sleep(inf, waiter.first_event)
             waiter.event = queues.new_event()
-        has_turn = yield from queues.wait_for_turn(
+        has_slot = yield from queues.wait_until(
             lambda: ref(deadline) in holders,
             waiter.event,
             deadline,
             (self._progress,),
             patience=patience,
         )
-        if not has_turn:
+        if not has_slot:
             raise DeadlineExceededError(
                 "timed out behind earlier calls of this client, which the cluster has not "
                 "answered; nothing was changed"

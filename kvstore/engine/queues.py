@@ -1,7 +1,7 @@
 """The queues in which a node's calls wait for a limited resource.
 
-`Slots` limits the calls in flight, and `TurnBudget` the work in one turn (iteration) of the event
-loop. In both, connections take turns, so that one with many calls delays only itself. A `peer`
+`Slots` limits the calls in flight, and `IterationBudget` the work in one iteration of the event
+loop. Both serve connections round-robin, so that one with many calls delays only itself. A `peer`
 identifies a connection. No queue is ever full, because the server limits the calls in progress.
 """
 
@@ -34,7 +34,7 @@ class _FairQueue(Generic[Item]):
     def __init__(self) -> None:
         self._items: OrderedDict[object, OrderedDict[Item, None]] = OrderedDict()
         self.peers = self._items.keys()
-        """The connections that have items, in the order of their turns."""
+        """The connections that have items, in the order in which they are served."""
 
     def add(self, peer: object, item: Item) -> None:
         """Add an item after the others of its connection."""
@@ -46,8 +46,8 @@ class _FairQueue(Generic[Item]):
         if not self._items[peer]:
             del self._items[peer]
 
-    def take_turn(self, peer: object) -> Item:
-        """Return a connection's oldest item, which stays queued. Its next turn is the last."""
+    def rotate(self, peer: object) -> Item:
+        """Move a connection to the back, and return its oldest item, which stays queued."""
         self._items.move_to_end(peer)
         return next(iter(self._items[peer]))
 
@@ -111,7 +111,7 @@ class Slots:
             self._counts[peer] = own_count
         for next_peer in self._waiting.peers:  # only a few can have used up their share
             if self._acquire(next_peer):
-                call = self._waiting.take_turn(next_peer)
+                call = self._waiting.rotate(next_peer)
                 self._leave_queue(call)
                 # Later, because a series of calls that fail at once would overflow the stack.
                 asyncio.get_running_loop().call_soon(self._resume, call)
@@ -145,43 +145,43 @@ class Slots:
         self._timers.pop(call).cancel()
 
 
-class TurnBudget:
-    """An amount of work, `size`, that all calls share in each turn of the event loop.
+class IterationBudget:
+    """An amount of work, `size`, that all calls share in each iteration of the event loop.
 
-    A turn begins with the waiting steps, and takes no further one once they have spent `min_spent`,
-    which is at most `size`. What they leave is for calls that arrive in this turn.
+    An iteration begins with the waiting steps, and takes no further one once they have spent
+    `min_spent`, which is at most `size`. What they leave is for calls that arrive meanwhile.
     """
 
     def __init__(self, size: int, min_spent: int) -> None:
         self._size = size
         self._min_spent = min_spent
         self._spent = 0
-        """The work done in this turn. Unless it is 0, the next turn is scheduled."""
+        """The work done in this iteration. Unless it is 0, the next one is scheduled."""
         self._waiting: _FairQueue[Callable[[], bool | None]] = _FairQueue()
 
     @property
     def remaining(self) -> int:
-        """The amount that is left in this turn."""
+        """The amount that is left in this iteration."""
         return max(self._size - self._spent, 0)
 
     def spend(self, amount: int) -> None:
-        """Charge work to this turn. The last work of a turn may exceed what is left."""
+        """Charge work to this iteration. The last piece of work may exceed what is left."""
         if amount and not self._spent:
-            asyncio.get_running_loop().call_soon(self._start_turn)
+            asyncio.get_running_loop().call_soon(self._start_iteration)
         self._spent += amount
 
     def wait(self, peer: object, step: Callable[[], bool | None]) -> None:
-        """Call `step` in a later turn, and again while it returns True. It must `spend` its work.
+        """Call `step` in a later iteration, and again while it returns True.
 
-        Call this only after something was spent in this turn.
+        `step` must `spend` its work. Call this only after something was spent in this iteration.
         """
         self._waiting.add(peer, step)
 
-    def _start_turn(self) -> None:
+    def _start_iteration(self) -> None:
         self._spent = 0
         while self._waiting.peers and self._spent < self._min_spent:
             peer = next(iter(self._waiting.peers))
-            step, has_more = self._waiting.take_turn(peer), None
+            step, has_more = self._waiting.rotate(peer), None
             try:
                 has_more = step()
             finally:

@@ -115,10 +115,10 @@ class LaterNode(Node):
         callback: Callable[[Commit | RequestError], None],
         caller: Caller | None = None,
         *,
-        has_turn: bool = False,
+        has_slot: bool = False,
     ) -> None:
         super().start_change(
-            _with_append(command), deadline, wait, callback, caller, has_turn=has_turn
+            _with_append(command), deadline, wait, callback, caller, has_slot=has_slot
         )
 
 

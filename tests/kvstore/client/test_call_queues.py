@@ -264,7 +264,7 @@ def test_lease_is_lost_in_time_behind_other_renewals() -> None:
     assert crowd.reply_to_all().count("KV_LEASE_KEEPALIVE") == CROWD  # none from the keeper
 
 
-def test_changes_of_a_full_session_wait_for_their_turn() -> None:
+def test_changes_of_a_full_session_wait_until_oldest() -> None:
     crowd = Crowd(step_cost=TIMEOUT / MAX_CONCURRENT_CHANGES * 0.75)
     crowd.driver.outcomes = ["ok", *["session_full"] * (MAX_CONCURRENT_CHANGES - 1)]
     crowd.start_calls(put, MAX_CONCURRENT_CHANGES)

@@ -171,7 +171,7 @@ def test_close_lets_put_succeed_or_fail(cluster: Cluster) -> None:
     interrupt_everywhere(cluster, put, kvstore.Store.close, step_size=1, is_first=False)
 
 
-def test_close_ends_call_that_waits_for_its_turn(cluster: Cluster) -> None:
+def test_close_ends_call_that_waits_for_a_slot(cluster: Cluster) -> None:
     def on_send(*_arguments: object) -> None:
         """Close the store while a put waits for the first change, which has the only slot."""
         pending = in_thread(lambda: store.put("key", "value"))

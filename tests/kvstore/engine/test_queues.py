@@ -10,7 +10,7 @@ from time import monotonic
 import pytest
 
 from kvstore._generated import kv
-from kvstore.engine.queues import Callback, Slots, TurnBudget
+from kvstore.engine.queues import Callback, IterationBudget, Slots
 from kvstore.mvcc.command_results import RequestError
 from tests.kvstore.cluster import eventually
 
@@ -115,7 +115,7 @@ async def test_budget_matches_model(seed: int) -> None:
     rng = random.Random(seed)  # noqa: S311 (must be repeatable)
     size = 10
     min_spent = rng.choice([1, size])
-    budget = TurnBudget(size, min_spent)
+    budget = IterationBudget(size, min_spent)
     steps: list[tuple[str, int]] = []
     waiting: dict[str, list[list[int]]] = {}
 
@@ -144,7 +144,7 @@ async def test_budget_matches_model(seed: int) -> None:
 
 
 async def test_failing_step_is_not_repeated() -> None:
-    budget = TurnBudget(1, min_spent=1)
+    budget = IterationBudget(1, min_spent=1)
     problems: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, problem: problems.append(problem))
 

@@ -12,7 +12,11 @@ import pytest
 
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
-from kvstore.engine.cluster.node.turns import BYTES_PER_TURN, LargeReplies, RangeScheduler
+from kvstore.engine.cluster.node.large_reads import (
+    BYTES_PER_ITERATION,
+    LargeReplies,
+    RangeScheduler,
+)
 from kvstore.engine.cluster.replica.reads import ReadCoordinator
 from kvstore.engine.errors import NodeError
 from kvstore.engine.interface import future_callback
@@ -30,7 +34,7 @@ pytestmark = pytest.mark.core
 
 COUNT_ALL = range_op(EVERYTHING, want=kv.KV_WANT_COUNT, min_mod_revision=1)
 """A count with a filter, so that it has to read every key."""
-KEYS_PER_TURN = 10
+KEYS_PER_ITERATION = 10
 """Number of keys that all ranges together may read in one turn of the event loop."""
 
 
@@ -45,9 +49,9 @@ def delete_all() -> commands.command:
     return delete(b"", kind=kv.KV_PREFIX)
 
 
-async def test_concurrent_ranges_share_one_step_a_turn() -> None:
+async def test_concurrent_ranges_share_one_step_per_iteration() -> None:
     store = store_of(95)
-    range_scheduler = RangeScheduler(KEYS_PER_TURN)
+    range_scheduler = RangeScheduler(KEYS_PER_ITERATION)
     reads = [store.range(b"", COUNT_ALL) for _ in range(30)]
     tasks = [asyncio.create_task(range_scheduler.read(read, read_call(soon()))) for read in reads]
     keys_read = [0]
@@ -55,12 +59,12 @@ async def test_concurrent_ranges_share_one_step_a_turn() -> None:
         await asyncio.sleep(0)
         keys_read.append(sum(read.keys_read for read in reads))
     assert [task.result().count for task in tasks] == [95] * 30
-    assert max(after - before for before, after in pairwise(keys_read)) <= KEYS_PER_TURN
+    assert max(after - before for before, after in pairwise(keys_read)) <= KEYS_PER_ITERATION
 
 
 async def test_short_ranges_overtake_those_of_another_connection() -> None:
     store, small_store = store_of(2000), store_of(3)
-    range_scheduler = RangeScheduler(KEYS_PER_TURN)
+    range_scheduler = RangeScheduler(KEYS_PER_ITERATION)
     reads = [store.range(b"", COUNT_ALL) for _ in range(20)]
     long = [
         asyncio.create_task(range_scheduler.read(read, FakeReadCall(soon(60), peer="busy")))
@@ -76,7 +80,7 @@ async def test_short_ranges_overtake_those_of_another_connection() -> None:
 
 @pytest.mark.parametrize(("seconds", "is_cancelled"), [(0.0, False), (10.0, True)])
 async def test_unfinished_range_is_rejected(seconds: float, is_cancelled: bool) -> None:
-    range_scheduler = RangeScheduler(KEYS_PER_TURN)
+    range_scheduler = RangeScheduler(KEYS_PER_ITERATION)
     call = FakeReadCall(soon(seconds), is_cancelled=is_cancelled)
     read = range_scheduler.read(store_of(50).range(b"", COUNT_ALL), call)
     assert await error_codes(read) == (kv.KV_DEADLINE, kv.KV_EXECUTED_NO)
@@ -180,10 +184,12 @@ async def test_large_replies_are_spread_over_turns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     """Start calls that could all finish together. Each one uses up a turn."""
-    monkeypatch.setattr("kvstore.engine.cluster.node.turns.BYTES_PER_TURN", 20_000)
+    monkeypatch.setattr("kvstore.engine.cluster.node.large_reads.BYTES_PER_ITERATION", 20_000)
     loop, key_range = asyncio.get_running_loop(), range_op(single(b"k"))
-    async with serving(tmp_path, scan_step=KEYS_PER_TURN) as node:
-        leased = changes.txn(*(changes.put_op(b"%d" % i, lease=1) for i in range(KEYS_PER_TURN)))
+    async with serving(tmp_path, scan_step=KEYS_PER_ITERATION) as node:
+        leased = changes.txn(
+            *(changes.put_op(b"%d" % i, lease=1) for i in range(KEYS_PER_ITERATION))
+        )
         for setup in changes.put(b"k", bytes(30_000)), changes.grant(1, 600_000), leased:
             await node.propose(as_command(setup), soon(60))
 
@@ -214,6 +220,6 @@ async def test_large_reply_overtakes_those_of_another_connection() -> None:
     replies = LargeReplies()
     order: list[str] = []
     for peer in ["busy"] * 10 + ["other"]:
-        replies.add(peer, BYTES_PER_TURN, partial(order.append, peer))
+        replies.add(peer, BYTES_PER_ITERATION, partial(order.append, peer))
     await eventually(lambda: len(order) == 11)
     assert order.index("other") == 2

@@ -1,19 +1,19 @@
-"""Range reads and large replies, spread over turns of the event loop so that they delay no calls.
+"""Range reads and large replies, spread over iterations of the event loop to delay no calls.
 
-All ranges are read in the event loop's thread, and share a budget of keys per turn. Unfinished
-ranges wait in a queue. In each turn, the oldest one of the next connection continues:
+All ranges are read in the event loop's thread, and share a budget of keys per iteration.
+Unfinished ranges wait in a queue. In each iteration, the oldest of the next connection continues:
 
-    range ──► is this turn's limit reached? ──no──► first step ──done──► reply
+    range ──► is the budget already spent?  ──no──► first step ──done──► reply
                       │ yes                             │ not done
                       ▼                                 │
                     queue ◄─────────────────────────────┘
                      │  ▲
                      ▼  │ not done
-               one step in each turn ──done──► reply
+               one step in each iteration ──done──► reply
 
 Thousands of other calls can finish at the same moment, because they share a round of heartbeats or
 a sync of the log. A result only refers to the stored values, but its reply is a copy of them. So
-large replies share a budget of a few megabytes per turn.
+large replies share a budget of a few megabytes per iteration.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvstore.engine.errors import deadline_error, disconnect_error
 from kvstore.engine.interface import future_callback
-from kvstore.engine.queues import TurnBudget
+from kvstore.engine.queues import IterationBudget
 from kvstore.mvcc.command_results import RequestError, items_of, items_size
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 LARGE_REPLY: Final = 16 << 10
 """Bytes above which a reply may have to wait."""
 
-BYTES_PER_TURN: Final = 4 << 20
+BYTES_PER_ITERATION: Final = 4 << 20
 
 _BYTES_PER_KEY: Final = 2048
 """Bytes of a reply that take about as long to send as a key takes to read."""
@@ -47,13 +47,13 @@ Result = TypeVar("Result")
 
 
 class RangeScheduler:
-    """The range reads of one event loop, which together read up to `keys_per_turn` keys."""
+    """The range reads of one event loop, which together read `max_keys` in each iteration."""
 
-    def __init__(self, keys_per_turn: int) -> None:
-        self._budget = TurnBudget(keys_per_turn, min_spent=1)  # one waiting range in each turn
+    def __init__(self, max_keys: int) -> None:
+        self._budget = IterationBudget(max_keys, min_spent=1)  # one waiting range per iteration
 
     async def run(self, function: Callable[[], Result], key_count: int, call: ReadCall) -> Result:
-        """Call a function that reads up to `key_count` keys or leases, once it has its turn.
+        """Call a function that reads up to `key_count` keys or leases, once the budget allows.
 
         The function must not return None.
         """
@@ -87,7 +87,7 @@ class RangeScheduler:
         self._budget.spend(max(key_count, 1))  # even an empty step takes time
 
     async def _run_steps(self, step: Callable[[], Result | None], call: ReadCall) -> Result:
-        """Call `step`, at most once in a turn, until it returns a result."""
+        """Call `step`, at most once per iteration, until it returns a result."""
         if self._budget.remaining and (result := step()) is not None:
             return result
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
@@ -116,13 +116,13 @@ def _continue_read(
 
 
 class LargeReplies:
-    """The replies that wait for their turn. They have no deadline, as their calls are done."""
+    """The replies that wait for the budget. They have no deadline, as their calls are done."""
 
     def __init__(self) -> None:
-        self._budget = TurnBudget(BYTES_PER_TURN, min_spent=BYTES_PER_TURN)
+        self._budget = IterationBudget(BYTES_PER_ITERATION, min_spent=BYTES_PER_ITERATION)
 
     def add(self, peer: object, size: int, send: Callable[[], object]) -> None:
-        """Call `send` now or in a later turn. `peer` identifies the caller's connection."""
+        """Call `send` now or in a later iteration. `peer` identifies the caller's connection."""
         if size <= LARGE_REPLY:
             send()
         elif self._budget.remaining:
@@ -132,9 +132,9 @@ class LargeReplies:
 
     async def wait(self, peer: object, size: int) -> None:
         """Return when a reply of this size may be sent."""
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.add(peer, size, partial(future_callback(turn), None))
-        await turn
+        ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.add(peer, size, partial(future_callback(ready), None))
+        await ready
 
     def add_change(
         self,
@@ -142,7 +142,7 @@ class LargeReplies:
         callback: Callable[[Commit | RequestError], None],
         outcome: Commit | RequestError,
     ) -> None:
-        """Pass the result or the error of a change to `callback`, now or in a later turn."""
+        """Pass the result or the error of a change to `callback`, now or in a later iteration."""
         size = 0 if isinstance(outcome, RequestError) else items_size(items_of(outcome.result))
         self.add(peer, size, partial(callback, outcome))
 
