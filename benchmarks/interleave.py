@@ -1,21 +1,35 @@
 """Fair timing of several operations, which take turns in each round.
 
 The machine's speed changes over time, but hardly within a round. So ratios are computed for each
-round, and their median is the result.
+round, and the result is the round with the median ratio.
 """
 
 from __future__ import annotations
 
 import statistics
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from typing import TypeVar
 
 ROUNDS = 5
 SECONDS = 0.05
 
 Clock = Callable[[], float]
+
+Round = TypeVar("Round")
+
+
+def median_round(rounds: Iterable[Round], ratio: Callable[[Round], float]) -> Round:
+    """Return the round with the median ratio. Publish its figures, so that they divide."""
+    ordered = sorted(rounds, key=ratio)
+    return ordered[len(ordered) // 2]
+
+
+def median_pair(values: Iterable[float], other_values: Iterable[float]) -> tuple[float, float]:
+    """Return the values of both sides in the round whose quotient is the median."""
+    return median_round(zip(values, other_values, strict=True), lambda pair: pair[0] / pair[1])
 
 
 @dataclass(frozen=True)
@@ -28,11 +42,6 @@ class Timing:
     def median(self) -> float:
         """Median seconds per operation."""
         return statistics.median(self.rounds)
-
-    def times_faster_than(self, other: Timing) -> float:
-        """Return how many times as fast this is as `other`: the median of the rounds' ratios."""
-        pairs = zip(self.rounds, other.rounds, strict=True)
-        return statistics.median(other_time / time for time, other_time in pairs)
 
 
 def measure_time(operation: Callable[[], object], count: int, clock: Clock) -> float:

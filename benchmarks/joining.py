@@ -9,7 +9,6 @@ while the other system is idle. At the end, it removes the new member.
 from __future__ import annotations
 
 import shutil
-import statistics
 import tempfile
 import threading
 import time
@@ -21,6 +20,7 @@ from typing import NamedTuple, Protocol
 import grpc
 
 import kvstore
+from benchmarks.interleave import median_pair
 from benchmarks.peers import find_versions, require_programs
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd, put_request, txn_request
@@ -87,12 +87,10 @@ def run(*, quick: bool) -> Section:
                 ]
         finally:
             shutil.rmtree(directory)
-        cells = {
-            "ours, s": f"{statistics.median(kvd for kvd, _ in pairs):.1f}",
-            "etcd, s": f"{statistics.median(etcd for _, etcd in pairs):.1f}",
-        }
-        ratio = statistics.median(kvd / etcd for kvd, etcd in pairs)
-        rows.append(Row(content.name, cells | {"median ratio": f"{ratio:.2f}"}))
+        kvd, etcd = median_pair(*zip(*pairs, strict=True))
+        ratio = kvd / etcd
+        cells = {"ours, s": f"{kvd:.2f}", "etcd, s": f"{etcd:.2f}", "ours ÷ etcd": f"{ratio:.2f}"}
+        rows.append(Row(content.name, cells))
         figures[content.figure] = ratio
     return Section("A new member under load", rows, figures, find_versions("etcd"))
 

@@ -19,10 +19,9 @@ RESULTS = Path(__file__).with_name("results")
 _INTRODUCTION = """\
 `make bench` writes this page. Clients and servers share a machine.
 
-**A ratio is usually not the quotient of the two figures beside it.** The machine's speed drifts, so
-both sides take turns for several rounds, and each column is a median of its own: a ratio is the
-median of the rounds' ratios. Rounds of 10 ÷ 10, 8 ÷ 4 and 6 ÷ 5 show as 8, 5 and 1.20, although
-8 ÷ 5 is 1.6. A large difference means that the rounds were noisy; trust the ratio more."""
+The machine's speed drifts, so both sides alternate for several rounds. Unless a section says
+otherwise, a row shows the round with the median ratio, so that its figures divide.
+For that reason, the figure for the same load can differ from row to row."""
 
 Figures = dict[str, float | None]
 """The numbers that pages can quote, by name; see `benchmarks.figures`. None means "failed"."""

@@ -13,6 +13,7 @@ from typing import Any
 import uvloop
 
 import kvstore
+from benchmarks.interleave import median_pair
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.our_cluster import Cluster, cpu_time
 from kvstore._generated import kv
@@ -30,8 +31,7 @@ POLLS_PER_CONNECTION = 500
 NOTE = """\
 One node. Each watcher is a series of calls of KV_WATCH for a prefix, as a client in C makes them.
 In the first row, each has its own connection, as in a fleet of programs, and all get the same
-events. In the others, 64 tasks put values of 256 bytes under other prefixes. Each figure is the
-median of several rounds."""
+events. In the others, 64 tasks put values of 256 bytes under other prefixes."""
 
 Poll = Callable[[int], Awaitable[Any]]
 """A function that waits for the events from a revision on."""
@@ -58,12 +58,12 @@ async def _measure(cluster: Cluster, *, quick: bool) -> Section:
         samples = [[await node.put_cost(count, puts) for count in counts] for _ in range(rounds)]
     rows = [Row(f"an event, for each of {fleet:,} connections", {"node's CPU, µs": f"{event:.0f}"})]
     figures: Figures = {"event": event}
-    for i, count in enumerate(counts):
-        cost = statistics.median(sample[i] for sample in samples)
-        ratio = statistics.median(sample[i] / sample[0] for sample in samples)
-        cells = {"node's CPU, µs": f"{cost:.0f}", "divided by none": f"{ratio:.2f}"}
-        rows.append(Row(f"a put, with {count:,} idle watchers", cells))
-        figures[f"idle.{count}"] = ratio
+    costs_without, *other_costs = zip(*samples, strict=True)
+    for count, costs in zip(counts[1:], other_costs, strict=True):
+        cost, baseline = median_pair(costs, costs_without)
+        figures[f"idle.{count}"] = ratio = cost / baseline
+        cells = {"node's CPU, µs": f"{cost:.0f}", "without watchers": f"{baseline:.0f}"}
+        rows.append(Row(f"a put, with {count:,} idle watchers", cells | {"ratio": f"{ratio:.2f}"}))
     return Section("What watchers cost", rows, figures, note=NOTE)
 
 

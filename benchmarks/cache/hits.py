@@ -182,7 +182,7 @@ def run(directory: Path, *, quick: bool) -> tuple[list[Row], Figures]:
         figures[f"us.{read}"] = timings[own_way].median * 1e6
         for peer, other_way in (("redis", REDIS_PY), ("memcached", PYLIBMC)):
             if other_way in timings:
-                figures[f"{peer}.{read}"] = timings[own_way].times_faster_than(timings[other_way])
+                figures[f"{peer}.{read}"] = timings[other_way].median / timings[own_way].median
     return rows, figures
 
 
@@ -304,7 +304,7 @@ def _fallbacks(store: Store) -> int:
 def _row(name: str, timing: Timing, timings: dict[str, Timing], fallbacks: dict[str, int]) -> Row:
     cells = {"ns": f"{timing.median * 1e9:,.0f}"}
     for own_way in (MEMO, NO_MEMO):
-        cells[f"÷ {own_way}"] = f"{timings[own_way].times_faster_than(timing):.2f}"
+        cells[f"÷ {own_way}"] = f"{timing.median / timings[own_way].median:.2f}"
     if name in (MEMO, NO_MEMO, MISS):
         cells["asked of the node"] = str(fallbacks[name])
     return Row(name, cells)

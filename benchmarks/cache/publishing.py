@@ -8,7 +8,6 @@ of the node's CPU time.
 
 from __future__ import annotations
 
-import statistics
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
@@ -16,6 +15,7 @@ from typing import NamedTuple
 import kvstore
 from benchmarks.cache import hot
 from benchmarks.cache.worker import Worker
+from benchmarks.interleave import median_round
 from benchmarks.report import Row
 from benchmarks.store.load_run import record, run_load
 from benchmarks.store.our_cluster import Cluster, Cpu
@@ -80,14 +80,14 @@ def run(directory: Path, *, quick: bool) -> list[Row]:
             name = f"puts of {kind} keys"
             puts = sum(run.rate * SECONDS for run in cached_runs)
             pairs = zip(cached_runs, uncached_runs, strict=True)
-            ratio = statistics.median(a.rate / b.rate for a, b in pairs)
+            cached, uncached = median_round(pairs, lambda pair: pair[0].rate / pair[1].rate)
             comparison = {
                 "published, % of puts": f"{100 * published / puts:.0f}",
-                "÷ --cache-size=0": f"{ratio:.2f}",
+                "÷ --cache-size=0": f"{cached.rate / uncached.rate:.2f}",
             }
             rows += [
-                Row(name, _cells(cached_runs) | comparison),
-                Row(f"{name}, --cache-size=0", _cells(uncached_runs)),
+                Row(name, _cells(cached) | comparison),
+                Row(f"{name}, --cache-size=0", _cells(uncached)),
             ]
     return rows
 
@@ -124,8 +124,5 @@ def _published_changes(inspector: SegmentInspector) -> int:
     return inspector.counters()["updates"]
 
 
-def _cells(puts: list[_Puts]) -> dict[str, str]:
-    return {
-        "puts/s": f"{statistics.median(put.rate for put in puts):,.0f}",
-        "us of the node's CPU a put": f"{statistics.median(put.cpu for put in puts):.1f}",
-    }
+def _cells(puts: _Puts) -> dict[str, str]:
+    return {"puts/s": f"{puts.rate:,.0f}", "us of the node's CPU a put": f"{puts.cpu:.1f}"}

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import statistics
 from contextlib import ExitStack
 from pathlib import Path
 
 import kvstore
 from benchmarks.cache import hot
 from benchmarks.cache.worker import Worker, WorkResult
+from benchmarks.interleave import median_round
 from benchmarks.report import Row
 from benchmarks.store.our_cluster import Cluster
 
@@ -64,16 +64,15 @@ def _run_round(readers: list[Worker], writer: Worker | None, seconds: float) -> 
 
 
 def _row(name: str, rounds: list[_Round], baseline: list[_Round]) -> Row:
+    pairs = zip(rounds, baseline, strict=True)
+    result, alone = median_round(pairs, lambda pair: pair[0].rate / pair[1].rate)
     cells = {
-        "gets/s": f"{statistics.median(result.rate for result in rounds):,.0f}",
-        "÷ one reader": f"{_ratio(rounds, baseline):.2f}",
-        "ns of CPU a get": f"{statistics.median(result.cpu for result in rounds):,.0f}",
-        "asked of the node": f"{statistics.median(result.fallbacks for result in rounds):,.0f}",
+        "gets/s": f"{result.rate:,.0f}",
+        "one reader's gets/s": f"{alone.rate:,.0f}",
+        "÷ one reader": f"{result.rate / alone.rate:.2f}",
+        "ns of CPU a get": f"{result.cpu:,.0f}",
+        "asked of the node": f"{result.fallbacks:,.0f}",
     }
     if name == BUSY:
-        cells["changes/s"] = f"{statistics.median(result.changes for result in rounds):,.0f}"
+        cells["changes/s"] = f"{result.changes:,.0f}"
     return Row(name, cells)
-
-
-def _ratio(rounds: list[_Round], other_rounds: list[_Round]) -> float:
-    return statistics.median(a.rate / b.rate for a, b in zip(rounds, other_rounds, strict=True))

@@ -10,6 +10,8 @@ from benchmarks.cache import from_c, hits, publishing, readers
 from benchmarks.peers import find_versions
 from benchmarks.report import Section
 
+NOTE = "Each time in nanoseconds is the median of its rounds, and is divided by two other medians."
+
 
 def run(*, quick: bool) -> Section:
     """Run all parts. Needs gcc, rpcgen and taskset, and skips peers that are not installed."""
@@ -27,4 +29,4 @@ def run(*, quick: bool) -> Section:
     finally:
         shutil.rmtree(directory)
     peers = find_versions("redis-server", "redis", "hiredis", "memcached", "pylibmc")
-    return Section("Hot keys in shared memory, 256-byte values", rows, figures, peers)
+    return Section("Hot keys in shared memory, 256-byte values", rows, figures, peers, NOTE)

@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from benchmarks.interleave import median_pair
 from benchmarks.peers import find_versions, require_programs
 from benchmarks.report import Figures, Row, Section
 
@@ -139,19 +140,6 @@ def _echo_loads(directory: Path, stack: ExitStack, scale: float) -> Iterator[Loa
             yield Load(f"{label} echo, {name}", command, calls)
 
 
-# name of the figure → load
-RATES = {
-    "rate.ours": "our client → our threads, tcp",
-    "rate.c": "C client → C, tcp",
-    "rate.grpcio": "grpcio → grpcio",
-    "rate.ours-aio": "our asyncio client, 64 together → our asyncio",
-    "rate.grpc-aio": "grpc.aio, 64 together → grpc.aio",
-    "rate.ours-100kb": "100 kB echo, our threads",
-    "rate.grpcio-100kb": "100 kB echo, grpcio",
-    "rate.ours-1mb": "1 MB echo, our threads",
-    "rate.grpcio-1mb": "1 MB echo, grpcio",
-}
-
 # name of the figure → our load, and the load to compare it with
 RATIOS = {
     "c": ("our client → our threads, tcp", "C client → C, tcp"),
@@ -183,14 +171,21 @@ def run(*, quick: bool) -> Section:
         for _ in range(1 if quick else ROUNDS):
             for load in loads:
                 rates[load.name].append(load.rate())
-    medians = {name: statistics.median(values) for name, values in rates.items()}
-    rows = [Row(name, {"calls/s": f"{median:,.0f}"}) for name, median in medians.items()]
-    figures: Figures = {name: medians[load] for name, load in RATES.items()}
+    rows = []
+    figures: Figures = {}
     for name, (own_load, other_load) in RATIOS.items():
-        ratios = [a / b for a, b in zip(rates[own_load], rates[other_load], strict=True)]
-        figures[name] = statistics.median(ratios)
-        rows.append(Row(f"({own_load}) ÷ ({other_load})", {"median ratio": f"{figures[name]:.2f}"}))
-    title = f"Calls per second, medians of {ROUNDS} rounds, one core"
+        rate, other_rate = median_pair(rates[own_load], rates[other_load])
+        figures |= {name: rate / other_rate, f"ours.{name}": rate, f"theirs.{name}": other_rate}
+        cells = {"calls/s": f"{rate:,.0f}", "compared with": other_load}
+        cells |= {"its calls/s": f"{other_rate:,.0f}", "ratio": f"{rate / other_rate:.2f}"}
+        rows.append(Row(f"{own_load} ({name})", cells))
+    compared = {load for loads in RATIOS.values() for load in loads}
+    rows += [
+        Row(load, {"calls/s": f"{statistics.median(values):,.0f}"})
+        for load, values in rates.items()
+        if load not in compared
+    ]
+    title = f"Calls per second, in {ROUNDS} rounds on one core"
     return Section(title, rows, figures, find_versions("rpcgen", "grpcio"))
 
 

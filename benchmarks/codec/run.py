@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from benchmarks.codec import ours, protobuf_peer, xdrlib_peer
 from benchmarks.codec.samples import SAMPLES
-from benchmarks.interleave import Timing, interleave
+from benchmarks.interleave import Timing, interleave, median_pair
 from benchmarks.peers import find_versions
 from benchmarks.report import Figures, Row, Section
 
@@ -53,17 +53,20 @@ def _operations(name: str) -> dict[str, Callable[[], object]]:
     }
 
 
-def _ratios(timings: dict[str, Timing]) -> dict[str, float]:
+def _compare(timings: dict[str, Timing]) -> tuple[dict[str, float], dict[str, float]]:
+    """Return the seconds of each operation, and their ratios."""
     pairs = (
         ("ours encode", "xdrlib3 encode"),
         ("ours decode", "xdrlib3 decode"),
         ("ours build + encode", "protobuf build + encode"),
         ("ours decode + read", "protobuf decode + read"),
     )
-    return {
-        ratio_name: timings[own].times_faster_than(timings[other])
-        for ratio_name, (own, other) in zip(RATIOS.values(), pairs, strict=True)
-    }
+    seconds: dict[str, float] = {}
+    ratios = {}
+    for ratio_name, (own, other) in zip(RATIOS.values(), pairs, strict=True):
+        seconds[own], seconds[other] = median_pair(timings[own].rounds, timings[other].rounds)
+        ratios[ratio_name] = seconds[other] / seconds[own]
+    return seconds, ratios
 
 
 def run(*, quick: bool) -> Section:
@@ -73,10 +76,8 @@ def run(*, quick: bool) -> Section:
     by_message: dict[str, dict[str, float]] = {}
     for name in SAMPLES:
         timings = interleave(_operations(name), quick=quick, clock=time.process_time)
-        by_message[name] = _ratios(timings)
-        cells = {
-            operation: f"{timing.median * 1e6:.2f} µs" for operation, timing in timings.items()
-        }
+        seconds, by_message[name] = _compare(timings)
+        cells = {operation: f"{value * 1e6:.2f} µs" for operation, value in seconds.items()}
         rows.append(Row(name, {**cells, **{k: f"{v:.2f}" for k, v in by_message[name].items()}}))
     figures: Figures = {}
     means = {}

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from multiprocessing.sharedctypes import RawArray
 
-from benchmarks.interleave import Timing
+from benchmarks.interleave import Timing, median_pair
 from benchmarks.report import Row
 from ipc_suite.cli.child_processes import run_processes
 
@@ -39,16 +39,25 @@ class Comparison:
         return f"{self.operation} / {self.peer}"
 
     @property
+    def seconds(self) -> tuple[float, float | None]:
+        """Our time and the peer's, in the round with the median ratio."""
+        if self.peer_timing is None:
+            return self.own_timing.median, None
+        return median_pair(self.own_timing.rounds, self.peer_timing.rounds)
+
+    @property
     def ratio(self) -> float | None:
         """Our speed as a multiple of the peer's, or None if the peer is missing."""
-        return self.own_timing.times_faster_than(self.peer_timing) if self.peer_timing else None
+        ours, theirs = self.seconds
+        return None if theirs is None else theirs / ours
 
     @property
     def row(self) -> Row:
         """The row with both times and their ratio, or with the reason why one is missing."""
+        ours, theirs = self.seconds
         missing = f"n/a: needs {self.peer}; install the extra 'bench'"
-        peer_timing = _duration(self.peer_timing) if self.peer_timing else missing
-        cells = {"ours": _duration(self.own_timing), "theirs": peer_timing, "clock": self.clock}
+        peer_time = missing if theirs is None else _duration(theirs)
+        cells = {"ours": _duration(ours), "theirs": peer_time, "clock": self.clock}
         if self.ratio is not None:
             cells["theirs ÷ ours"] = f"{self.ratio:.2f}"
         return Row(self.name, cells)
@@ -81,8 +90,8 @@ def run_together(tasks: Sequence[Callable[[], float]]) -> list[float]:
     return list(times)
 
 
-def _duration(timing: Timing) -> str:
-    microseconds = timing.median * 1e6
+def _duration(seconds: float) -> str:
+    microseconds = seconds * 1e6
     if microseconds < 1000:
         return f"{microseconds:.2f} µs"
-    return f"{microseconds / 1000:,.1f} ms"
+    return f"{microseconds / 1000:,.2f} ms"

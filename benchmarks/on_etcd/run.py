@@ -11,7 +11,6 @@ CPU time of all servers for such a put with that of a built-in cluster of three 
 from __future__ import annotations
 
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -22,6 +21,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from benchmarks.interleave import median_pair, median_round
 from benchmarks.peers import find_versions, require_programs
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd
@@ -72,10 +72,10 @@ def run(*, quick: bool) -> Section:
                     )
                     for _ in range(rounds)
                 ]
-                ratio = statistics.median(kvd.rate / direct.rate for kvd, direct in pairs)
+                kvd, direct = median_round(pairs, lambda pair: pair[0].rate / pair[1].rate)
                 name = f"{load.request}, {load.clients} clients"
-                rows.append(_row(name, pairs, ratio))
-                figures[f"{load.request}.{load.clients}"] = ratio
+                rows.append(_row(name, kvd, direct))
+                figures[f"{load.request}.{load.clients}"] = kvd.rate / direct.rate
             with Cluster(directory / "built-in") as cluster:
                 on_etcd = Servers(port, [pid, *etcd.pids.values()])
                 built_in = Servers(cluster.port, [node.pid() for node in cluster.nodes])
@@ -134,11 +134,11 @@ def _compare_cpu(
         return (sum(cpu_time(pid)[0] for pid in servers.pids) - before) / puts
 
     pairs = [(measure(on_etcd), measure(built_in)) for _ in range(rounds)]
-    ratio = statistics.median(etcd_time / own_time for etcd_time, own_time in pairs)
-    etcd_time, own_time = map(statistics.median, zip(*pairs, strict=True))
+    etcd_time, own_time = median_pair(*zip(*pairs, strict=True))
+    ratio = etcd_time / own_time
     cells = {"on etcd, CPU µs": f"{etcd_time:,.0f}", "built-in, CPU µs": f"{own_time:,.0f}"}
     name = f"servers' CPU per put, {clients} clients"
-    return Row(name, cells | {"median ratio": f"{ratio:.2f}"}), ratio
+    return Row(name, cells | {"ratio": f"{ratio:.2f}"}), ratio
 
 
 def _load_etcd(port: int, load: Load, seconds: int) -> LoadRun:
@@ -151,10 +151,9 @@ def _load_etcd(port: int, load: Load, seconds: int) -> LoadRun:
     return LoadRun(int(responses) / seconds, float(median), p95=0.0)  # not measured
 
 
-def _row(name: str, pairs: list[tuple[LoadRun, LoadRun]], ratio: float) -> Row:
+def _row(name: str, kvd: LoadRun, direct: LoadRun) -> Row:
     cells = {}
-    for system, runs in zip(("ours", "direct"), zip(*pairs, strict=True), strict=True):
-        cells[f"{system}, calls/s"] = f"{statistics.median(run.rate for run in runs):,.0f}"
-        median = statistics.median(run.median for run in runs)
-        cells[f"{system}, median ms"] = f"{median / 1e3:.2f}"
-    return Row(name, cells | {"median ratio": f"{ratio:.2f}"})
+    for system, load_run in (("ours", kvd), ("direct", direct)):
+        cells[f"{system}, calls/s"] = f"{load_run.rate:,.0f}"
+        cells[f"{system}, median ms"] = f"{load_run.median / 1e3:.2f}"
+    return Row(name, cells | {"ratio": f"{kvd.rate / direct.rate:.2f}"})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import statistics
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.calls.run import PYTHON, Load, server
+from benchmarks.interleave import median_pair
 from benchmarks.peers import require_module, require_programs
 from benchmarks.report import Figures, Row, Section
 
@@ -54,9 +54,11 @@ def run(*, quick: bool) -> Section:
             ]
     rows = []
     figures: Figures = {}
-    for name in ("plain", *PROTECTIONS):
-        rate = statistics.median(rates[name] for rates in rounds)
-        figures[name] = statistics.median(rates[name] / rates["plain"] for rates in rounds)
-        rows.append(Row(name, {"calls/s": f"{rate:,.0f}", "÷ plain": f"{figures[name]:.2f}"}))
-    title = f"Calls with Kerberos, medians of {ROUNDS} rounds, client and server on one core"
+    plain_rates = [rates["plain"] for rates in rounds]
+    for name in PROTECTIONS:
+        rate, plain = median_pair([rates[name] for rates in rounds], plain_rates)
+        figures[name] = rate / plain
+        cells = {"calls/s": f"{rate:,.0f}", "plain calls/s": f"{plain:,.0f}"}
+        rows.append(Row(name, cells | {"÷ plain": f"{rate / plain:.2f}"}))
+    title = f"Calls with Kerberos, in {ROUNDS} rounds, client and server on one core"
     return Section(title, rows, figures)

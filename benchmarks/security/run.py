@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -12,8 +11,8 @@ from itertools import product
 from pathlib import Path
 
 from benchmarks.calls.run import PIN_COMMAND
-from benchmarks.report import Figures, Row, Section
-from benchmarks.security.store import compare_stores
+from benchmarks.report import Figures, Section
+from benchmarks.security.store import compare_rates, compare_stores
 
 ROUNDS = 5
 PYTHON = (*PIN_COMMAND, sys.executable, "-m")
@@ -55,11 +54,6 @@ def _rate(peer: tuple[str, ...], address: str, ca: str, size: int, calls: int) -
     return calls / float(process.stdout)
 
 
-def _ratio(rates: list[float], other_rates: list[float]) -> float:
-    """Return the median of the rounds' ratios."""
-    return statistics.median(a / b for a, b in zip(rates, other_rates, strict=True))
-
-
 def run(*, quick: bool) -> Section:
     """Run all loads in turn."""
     rates: dict[tuple[str, str, bool], list[float]] = {}
@@ -83,26 +77,20 @@ def run(*, quick: bool) -> Section:
             size, calls = SIZES["16 B"]
             count = 64 if quick else calls
             openssl_rates.append(_rate((*OPENSSL_ALONE, "call"), openssl, cert, size, count))
-    rows = []
-    for caller, message in product(CALLERS, SIZES):
-        plain, encrypted = (rates[caller, message, tls] for tls in (False, True))
-        ratio = _ratio(encrypted, plain)
-        cells = {
-            "plain calls/s": f"{statistics.median(plain):,.0f}",
-            "TLS calls/s": f"{statistics.median(encrypted):,.0f}",
-            "TLS ÷ plain": f"{ratio:.2f}",
-        }
-        rows.append(Row(f"{message}, {caller}", cells))
+    comparisons = {
+        (caller, message): compare_rates(
+            f"{message}, {caller}", rates[caller, message, True], rates[caller, message, False]
+        )
+        for caller, message in product(CALLERS, SIZES)
+    }
     plain = rates["one after another", "16 B", False]
-    cells = {
-        "TLS calls/s": f"{statistics.median(openssl_rates):,.0f}",
-        "TLS ÷ plain": f"{_ratio(openssl_rates, plain):.2f}",
-    }
-    rows.append(Row("16 B, one after another, OpenSSL alone", cells))
-    rows.append(compare_stores(quick=quick))
+    openssl_row, openssl_ratio = compare_rates(
+        "16 B, one after another, OpenSSL alone", openssl_rates, plain
+    )
+    rows = [*(row for row, _ in comparisons.values()), openssl_row, compare_stores(quick=quick)]
     figures: Figures = {
-        "tls": _ratio(rates["one after another", "16 B", True], plain),
-        "openssl": _ratio(openssl_rates, plain),
+        "tls": comparisons["one after another", "16 B"][1],
+        "openssl": openssl_ratio,
     }
-    title = f"Calls with TLS 1.3, medians of {ROUNDS} rounds, client and server on one core"
+    title = f"Calls with TLS 1.3, in {ROUNDS} rounds, client and server on one core"
     return Section(title, rows, figures)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import statistics
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import uvloop
 
+from benchmarks.interleave import median_pair
 from benchmarks.report import Row
 from benchmarks.store.our_cluster import Cluster
 from kvstore._generated import kv
@@ -29,6 +29,15 @@ PUT = kv.kv_put_args(
 Clients = Sequence[AsyncConnection]
 
 
+def compare_rates(
+    name: str, encrypted_rates: Iterable[float], plain_rates: Iterable[float]
+) -> tuple[Row, float]:
+    """Return the row and the ratio for the rates of each round with and without TLS."""
+    encrypted, plain = median_pair(encrypted_rates, plain_rates)
+    cells = {"plain calls/s": f"{plain:,.0f}", "TLS calls/s": f"{encrypted:,.0f}"}
+    return Row(name, cells | {"TLS ÷ plain": f"{encrypted / plain:.2f}"}), encrypted / plain
+
+
 def compare_stores(*, quick: bool) -> Row:
     """Measure both clusters in turn."""
     with tempfile.TemporaryDirectory() as scratch:
@@ -39,10 +48,8 @@ def compare_stores(*, quick: bool) -> Row:
         ):
             rates = uvloop.run(_rates(plain, encrypted, 1 if quick else ROUNDS))
     name = f"puts of three nodes, {CLIENTS} clients"
-    medians = [f"{statistics.median(values):,.0f}" for values in zip(*rates, strict=True)]
-    cells = dict(zip(("plain calls/s", "TLS calls/s"), medians, strict=True))
-    ratio = statistics.median(encrypted / plain for plain, encrypted in rates)
-    return Row(name, cells | {"TLS ÷ plain": f"{ratio:.2f}"})
+    plain_rates, encrypted_rates = zip(*rates, strict=True)
+    return compare_rates(name, encrypted_rates, plain_rates)[0]
 
 
 async def _rates(plain: Cluster, encrypted: Cluster, rounds: int) -> list[tuple[float, float]]:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import kvstore
+from benchmarks.interleave import median_round
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.load_run import run_load
 from benchmarks.store.our_cluster import Cluster, Cpu
@@ -56,9 +57,8 @@ def run(*, quick: bool) -> Section:
                 tuple(_measure_puts(node, directory, seconds) for node in (full, empty))
                 for _ in range(rounds)
             ]
-            ratio = statistics.median(
-                full_run.rate / empty_run.rate for full_run, empty_run in puts
-            )
+            full_run, empty_run = median_round(puts, lambda pair: pair[0].rate / pair[1].rate)
+            ratio = full_run.rate / empty_run.rate
             range_rate = statistics.median(_range_rate(full.port) for _ in range(max(rounds, 3)))
             full.stop()
             start = time.perf_counter()
@@ -76,8 +76,8 @@ def run(*, quick: bool) -> Section:
             {"": f"{bytes_per_key_after_restart:.0f}"},
         ),
         Row("start to first answer, s", {"": f"{restart_time:.1f}"}),
-        *_put_rows("full", [full_run for full_run, _ in puts]),
-        *_put_rows("empty", [empty_run for _, empty_run in puts]),
+        *_put_rows("full", full_run),
+        *_put_rows("empty", empty_run),
         Row("puts/s, full ÷ empty", {"": f"{ratio:.2f}"}),
         Row(f"range of {RANGE_SIZE:,} keys, keys/s", {"": f"{range_rate:,.0f}"}),
     ]
@@ -104,10 +104,10 @@ def _measure_puts(node: Cluster, directory: Path, seconds: int) -> _Puts:
     return _Puts(load_run.rate, cpu.leader)  # a single node is its own leader
 
 
-def _put_rows(name: str, puts: list[_Puts]) -> list[Row]:
+def _put_rows(name: str, puts: _Puts) -> list[Row]:
     return [
-        Row(f"puts/s, {name}", {"": f"{statistics.median(put.rate for put in puts):,.0f}"}),
-        Row(f"CPU a put, us, {name}", {"": f"{statistics.median(put.cpu for put in puts):.0f}"}),
+        Row(f"puts/s, {name}", {"": f"{puts.rate:,.0f}"}),
+        Row(f"CPU a put, us, {name}", {"": f"{puts.cpu:.0f}"}),
     ]
 
 

@@ -23,6 +23,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from benchmarks.interleave import median_round
 from benchmarks.peers import find_versions, require_programs
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd, get_body, put_body
@@ -50,27 +51,26 @@ PROCEDURES = {procedure.name: procedure for procedure in kv.KV_V1.procedures}
 
 @dataclass(frozen=True)
 class Pair:
-    """The results of both systems in each round, and the CPU time of kvd for a call."""
+    """The results of both systems in one round, and the CPU time of kvd for a call."""
 
-    ours: list[LoadRun]
-    etcd: list[LoadRun]
-    cpu: list[Cpu]
+    ours: LoadRun
+    etcd: LoadRun
+    cpu: Cpu
 
     @property
     def rate_ratio(self) -> float:
-        """Our rate as a multiple of etcd's: the median of the rounds."""
-        pairs = zip(self.ours, self.etcd, strict=True)
-        return statistics.median(own_run.rate / etcd_run.rate for own_run, etcd_run in pairs)
+        """Our rate as a multiple of etcd's."""
+        return self.ours.rate / self.etcd.rate
 
     def row(self, name: str) -> Row:
-        """Return the pair as a row of medians."""
+        """Return the pair as a row."""
         cells = {}
-        for system, runs in (("ours", self.ours), ("etcd", self.etcd)):
-            cells[f"{system}, calls/s"] = f"{statistics.median(r.rate for r in runs):,.0f}"
-            cells[f"{system}, median ms"] = f"{statistics.median(r.median for r in runs) / 1e3:.2f}"
-            cells[f"{system}, p95 ms"] = f"{statistics.median(r.p95 for r in runs) / 1e3:.2f}"
-        cells["median ratio"] = f"{self.rate_ratio:.2f}"
-        leader, kernel, follower = map(statistics.median, zip(*self.cpu, strict=True))
+        for system, load_run in (("ours", self.ours), ("etcd", self.etcd)):
+            cells[f"{system}, calls/s"] = f"{load_run.rate:,.0f}"
+            cells[f"{system}, median ms"] = f"{load_run.median / 1e3:.2f}"
+            cells[f"{system}, p95 ms"] = f"{load_run.p95 / 1e3:.2f}"
+        cells["ours ÷ etcd"] = f"{self.rate_ratio:.2f}"
+        leader, kernel, follower = self.cpu
         cells["leader's CPU, us/call"] = f"{leader:.0f}"
         cells["in the kernel"] = f"{kernel:.0f}"
         cells["a follower's CPU, us/call"] = f"{follower:.0f}"
@@ -80,8 +80,8 @@ class Pair:
         """Return the ratio, our rate, and the leader's microseconds of CPU for a call."""
         return {
             f"{call}.{clients}": self.rate_ratio,
-            f"{call}-rate.{clients}": statistics.median(run.rate for run in self.ours),
-            f"{call}-cpu.{clients}": statistics.median(cpu.leader for cpu in self.cpu),
+            f"{call}-rate.{clients}": self.ours.rate,
+            f"{call}-cpu.{clients}": self.cpu.leader,
         }
 
 
@@ -171,17 +171,17 @@ def _load_clusters(
     """Put load on both systems in turn. `call` has the request's names in kvd and in etcd."""
     name, method = call
     pin = CORE if count == 1 else ""
-    pair = Pair([], [], [])
+    pairs = []
     for _ in range(rounds):
         old_cpu = Cpu.of(kvd_cluster)
         load_run = run_load(
             directory / "load", kvd_cluster.port, count, seconds, directory / name, pin=pin
         )
-        pair.ours.append(load_run)
-        pair.cpu.append(Cpu.of(kvd_cluster).since(old_cpu, calls=load_run.rate * seconds))
+        cpu = Cpu.of(kvd_cluster).since(old_cpu, calls=load_run.rate * seconds)
         body = directory / f"etcd-{name}"
-        pair.etcd.append(run_etcd(etcd_cluster.port, method, body, count, seconds, pin=pin))
-    return pair
+        etcd_run = run_etcd(etcd_cluster.port, method, body, count, seconds, pin=pin)
+        pairs.append(Pair(load_run, etcd_run, cpu))
+    return median_round(pairs, lambda pair: pair.rate_ratio)
 
 
 def _measure_slow_disk(directory: Path, rounds: int) -> tuple[list[Row], Figures]:

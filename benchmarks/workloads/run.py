@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -19,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks.interleave import median_round
 from benchmarks.peers import find_versions, require_module, require_programs
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd
@@ -36,8 +36,7 @@ NOTE = """\
 Each side has three nodes, and 20,000 keys with values of 256 bytes. Callers choose keys at random.
 In Python, our asyncio client calls kvd and aetcd calls etcd; each is given the leader, and only the
 leader. In Go, etcd's own client calls both, and spreads its calls over all three nodes. Both sides
-take turns for three rounds. The last column is the median of each round's kvd ÷ etcd, which differs
-from the quotient of the median rates if the rounds were noisy."""
+alternate for three rounds."""
 
 
 class Workload(NamedTuple):
@@ -107,9 +106,9 @@ def _row(language: str, workload: Workload, result: Rates | LoadError) -> Row:
     if isinstance(result, Rates):
         cells["kvd, calls/s"] = f"{result.kvd:,.1f}"
         cells["etcd, calls/s"] = f"{result.etcd:,.1f}"
-        cells["median ratio"] = f"{result.ratio:.2f}"
+        cells["kvd ÷ etcd"] = f"{result.ratio:.2f}"
     else:
-        cells["median ratio"] = f"fails {result}"
+        cells["kvd ÷ etcd"] = f"fails {result}"
     return Row(f"{language.title()}, {workload.row}", cells)
 
 
@@ -140,7 +139,7 @@ def _measure(client: Client, servers: Servers, workload: Workload, *, quick: boo
             for name in (("kvd", "etcd") if i % 2 else ("etcd", "kvd"))
         }
         rates.append(Rates(rate["kvd"], rate["etcd"], rate["kvd"] / rate["etcd"]))
-    return Rates(*map(statistics.median, zip(*rates, strict=True)))
+    return median_round(rates, lambda both: both.ratio)
 
 
 def _run_load(server: str, command: list[str]) -> str:

@@ -6,8 +6,15 @@ import json
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
+import pytest
+
+from benchmarks.calls.run import RATIOS
+from benchmarks.figures import read_figures
+from benchmarks.interleave import median_pair
 from benchmarks.report import Row, Section, create_result, save
+from benchmarks.workloads.run import WORKLOADS
 
 PROJECT = Path(__file__).resolve().parents[2]
 
@@ -41,3 +48,25 @@ def test_section_without_its_tools_does_not_stop_the_next(tmp_path: Path) -> Non
     assert "etcd: command not found; on Debian, install etcd-server\n" in process.stderr
     assert process.stderr.splitlines()[-1].startswith("workloads: failed")
     assert "| log of 1,000 entries |" in process.stdout
+
+
+def test_published_ratios_are_quotients_of_their_rates() -> None:
+    figures: Any = read_figures()
+    rates = {
+        "cache.redis.again": ("cache.rate.again", "cache.rate.redis"),
+        **{f"calls.{name}": (f"calls.ours.{name}", f"calls.theirs.{name}") for name in RATIOS},
+        **{
+            f"workloads.{language}.{row}": tuple(
+                f"workloads.{language}-{side}.{row}" for side in ("rate", "etcd-rate")
+            )
+            for language in ("python", "go")
+            for row, *_ in WORKLOADS
+        },
+    }
+    for name, (ours, theirs) in rates.items():
+        assert figures[name] == pytest.approx(figures[ours] / figures[theirs], rel=1e-3), name
+
+
+def test_median_pair_comes_from_one_round() -> None:
+    """The median of each side would be 8 and 5, whose quotient no round had."""
+    assert median_pair([10, 8, 6], [10, 4, 5]) == (6, 5)
