@@ -13,7 +13,7 @@ _REQUIREMENTS: Final = {
     "posix_ipc": "posix_ipc (it may need a C compiler)",
     "sysv_ipc": "sysv_ipc (it may need a C compiler)",
 }
-"""The packages of the extra `ipc`. Errors name only one, since the others may have no wheel."""
+"""The packages that may be missing. Errors name only one, since the others may have no wheel."""
 
 
 class IpcError(Exception):
@@ -57,7 +57,7 @@ class MissingPackageError(IpcError, ImportError):
 
 @contextmanager
 def importing_for(subject: str) -> Iterator[None]:
-    """Raise `MissingPackageError` if the block imports a missing package of the extra `ipc`."""
+    """Raise `MissingPackageError` if the block imports an optional package that is missing."""
     try:
         yield
     except ModuleNotFoundError as error:

@@ -11,12 +11,14 @@ from ipc_suite.named_object import DIRECTORY, object_path
 from kvstore._generated.kv import kv_item
 from kvstore.hotcache.layout import Geometry
 from kvstore.hotcache.node_segment import CacheSegment, sweep
-from kvstore.hotcache.segments import semaphore_key
+from kvstore.hotcache.segments import no_semaphore_reason, semaphore_key
 from kvstore.hotcache.writer import SegmentWriter
 from tests.kvstore.hotcache.in_memory_cache import RoundRobinEviction
 from tests.machine import require
 
 GEOMETRY = Geometry(buckets=8, ways=16, slot_bytes=512)
+
+SEMAPHORES_PER_SEGMENT = 0 if no_semaphore_reason() else 1
 
 
 def semaphores(*segments: str) -> int:
