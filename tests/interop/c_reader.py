@@ -82,6 +82,10 @@ class CReader:
         """Run one of the driver's other commands."""
         assert self._send(f"{command} {number}") == "done"
 
+    def acquire(self) -> bool:
+        """Try to take the semaphore of the segment that the reader has open."""
+        return self._send("acquire 0") == "done"
+
     def get(
         self, key: bytes, max_age_ms: int = LONG_MS, on_load: Callable[[int], None] | None = None
     ) -> Result:

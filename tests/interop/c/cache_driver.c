@@ -7,6 +7,7 @@
 #include <pthread.h>
 #include <stdint.h>
 #include <sys/mman.h>
+#include <sys/sem.h>
 #include <sys/time.h>
 #include <sys/wait.h>
 
@@ -105,6 +106,15 @@ static void read_concurrently(void)
     assert(wait(&status) > 0 && status == 0);
 }
 
+/* Add to the segment's semaphore as docs/store/hotcache-layout.md says. kv_cache.c does without it. */
+static bool add_to_semaphore(short amount)
+{
+    uint64_t tag;
+    assert(sscanf(cache->segment.path, "/dev/shm/sunrpc-kv-%*x-%*u-%" SCNx64, &tag) == 1);
+    struct sembuf operation = {.sem_op = amount, .sem_flg = SEM_UNDO | IPC_NOWAIT};
+    return semop(semget(tag % INT32_MAX + 1, 1, 0), &operation, 1) == 0;
+}
+
 static void on_alarm(int number)
 {
     (void) number;
@@ -127,7 +137,13 @@ int main(int argc, char **argv)
             get(line + end, number);
             continue;
         }
-        if (strcmp(command, "require") == 0) {
+        if (strcmp(command, "acquire") == 0) {
+            puts(add_to_semaphore(-1) ? "done" : "failed");
+            continue;
+        }
+        if (strcmp(command, "release") == 0) {
+            assert(add_to_semaphore(1));
+        } else if (strcmp(command, "require") == 0) {
             kv_cache_require_revision(cache, number);
         } else if (strcmp(command, "concurrent") == 0) {
             read_concurrently();
