@@ -1,7 +1,5 @@
 """Console entry points. Ctrl-C exits without a traceback, even during imports."""
 
-from __future__ import annotations
-
 import signal
 
 from rpcgen_py.cmdline import leave_process_1
@@ -11,7 +9,7 @@ def server() -> int:
     """Run `calc-server`; return its exit code."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     leave_process_1()
-    from .server import main
+    from .server_command import main
 
     return main()
 
@@ -20,6 +18,6 @@ def client() -> int:
     """Run `calc-client`; return its exit code."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     leave_process_1()
-    from .client import main
+    from .client_command import main
 
     return main()

@@ -14,7 +14,7 @@ from ipc_suite import MissingPackageError, SystemVSegment, connect, listen
 from ipc_suite.benchmark.comparison import OWN, RPC, compare, html_page
 from ipc_suite.cli import benchmark
 from ipc_suite.cli.main import PROGRAM
-from sunrpc_calc import client
+from sunrpc_calc import client_command
 
 pytestmark = pytest.mark.core
 
@@ -89,7 +89,7 @@ def test_calc_client_does_not_blame_server(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["calc-client", "--transport=sysv-queue", "add", "1", "2"])
-    assert client.main() == 1
+    assert client_command.main() == 1
     assert capsys.readouterr().err.endswith("sysv_ipc (it may need a C compiler)\n")
 
 

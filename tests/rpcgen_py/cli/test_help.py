@@ -17,7 +17,7 @@ from kvstore.server import options as kvd
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY
 from rpcgen_py.cli.main import main
 from rpcgen_py.cmdline.command_group import CommandGroup
-from sunrpc_calc import server as calc_server
+from sunrpc_calc import server_command as calc_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable

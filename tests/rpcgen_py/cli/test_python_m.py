@@ -15,7 +15,7 @@ import pytest
         ("rpcgen_py", "rpcgen-py"),
         ("kvstore", "kvctl"),
         ("ipc_suite", "ipc_suite"),
-        ("sunrpc_calc.client", "calc-client"),
+        ("sunrpc_calc.client_command", "calc-client"),
     ],
 )
 def test_help_shows_python_m_commands(module: str, command: str, tmp_path: Path) -> None:
