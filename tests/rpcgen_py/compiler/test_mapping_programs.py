@@ -217,8 +217,17 @@ def test_programs_versions_and_procedures_are_data(module: ModuleType) -> None:
 @covers_mapping_rows("a program number chosen at run time")
 def test_version_with_another_program_number(module: ModuleType) -> None:
     version = module.FIRST.with_program(0x40000001)
-    assert {part.program for part in (version, *version.procedures)} == {0x40000001}
+    assert {part.program for part in (version, version.ADD, *version.procedures)} == {0x40000001}
     assert version.ADD.pack_args(module.pair(1, 2)) == module.FIRST.ADD.pack_args(module.pair(1, 2))
+
+
+def test_procedure_does_not_hide_attribute_of_version(compile_text: CompileText) -> None:
+    module = compile_text(
+        "program P { version V { int number(void) = 1; int from(void) = 2; } = 3; } = 7;"
+    )
+    assert module.V == module.V.number == 3
+    assert hash(module.V) == hash(3)
+    assert getattr(module.V, "from") == 2
 
 
 MAX_LENGTH = 99
