@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import importlib
+import importlib.util
 import itertools
+import os
 import re
+import subprocess
 import sys
 import tempfile
 import textwrap
@@ -24,7 +27,34 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 
+PROJECT = Path(__file__).parents[3]
+
+CHECKERS = ["mypy", *(["pyright"] if importlib.util.find_spec("pyright") else [])]
+"""The type checkers to test with. Pyright is optional, since it needs Node.js."""
+
 _package_numbers = itertools.count()
+
+
+def check_types(directory: Path, checker: str, source: str, program: str) -> None:
+    """Assert that `checker` rejects exactly those lines of `program` that say `# wrong`.
+
+    The program can import the compiled `source` as `lab.source`.
+    """
+    (directory / "lab").mkdir()
+    write_package(directory / "lab", {"source.x": source})
+    (directory / "program.py").write_text(program)
+    options = ["--strict", "--cache-dir=.cache"]
+    if checker == "pyright":
+        options = ["--pythonpath", sys.executable]
+    process = subprocess.run(
+        [sys.executable, "-m", checker, *options, "program.py"],
+        cwd=directory, env={**os.environ, "MYPYPATH": str(PROJECT)},
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    errors = [line for line in process.stdout.splitlines() if " error: " in line]
+    error_lines = {int(error.split(":")[1]) for error in errors}  # FILE:LINE: error: ...
+    wrong_lines = {n for n, line in enumerate(program.splitlines(), 1) if "# wrong" in line}
+    assert error_lines == wrong_lines, process.stdout + process.stderr
 
 
 def write_package(
