@@ -19,7 +19,7 @@ from benchmarks.interleave import median_round
 from benchmarks.report import Row
 from benchmarks.store.load_run import record, run_load
 from benchmarks.store.our_cluster import Cluster, Cpu
-from benchmarks.store.run import PROCEDURES, build
+from benchmarks.store.run import build
 from kvstore._generated import kv
 from kvstore.client.local_cache import segment_location
 from kvstore.client.settings import Settings
@@ -103,9 +103,7 @@ def _loads(*, quick: bool) -> dict[str, list[bytes]]:
 
 def _create_put(key: bytes) -> bytes:
     put = kv.kv_put_op(key=key, value=hot.value(key), lease=0, flags=0)
-    return record(
-        PROCEDURES["KV_PUT"], kv.kv_put_args(header=HEADER, wait=kv.KV_WAIT_QUORUM, put=put)
-    )
+    return record(kv.KV_V1.KV_PUT, kv.kv_put_args(header=HEADER, wait=kv.KV_WAIT_QUORUM, put=put))
 
 
 def _create_node(directory: Path, *options: str) -> Cluster:

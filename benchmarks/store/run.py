@@ -46,8 +46,6 @@ SLOW_ROUNDS = 3
 GET_REPLY_SIZE = 384
 """Bytes of the reply to a get of `VALUE`."""
 
-PROCEDURES = {procedure.name: procedure for procedure in kv.KV_V1.procedures}
-
 
 @dataclass(frozen=True)
 class Pair:
@@ -136,8 +134,8 @@ def build(directory: Path) -> None:
     put = kv.kv_put_op(key=KEY, value=VALUE, lease=0, flags=0)
     put_args = kv.kv_put_args(header=HEADER, wait=kv.KV_WAIT_QUORUM, put=put)
     get_args = kv.kv_get_args(header=HEADER, key=KEY, revision=0)
-    (directory / "put").write_bytes(record(PROCEDURES["KV_PUT"], put_args))
-    (directory / "get").write_bytes(record(PROCEDURES["KV_GET"], get_args))
+    (directory / "put").write_bytes(record(kv.KV_V1.KV_PUT, put_args))
+    (directory / "get").write_bytes(record(kv.KV_V1.KV_GET, get_args))
     (directory / "etcd-put").write_bytes(put_body(KEY, VALUE))
     (directory / "etcd-get").write_bytes(get_body(KEY))
     # Replies of a server that does nothing. After the xid and the message type REPLY, they have

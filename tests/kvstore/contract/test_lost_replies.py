@@ -10,10 +10,10 @@ import pytest
 
 from kvstore import Store, errors
 from kvstore._generated import kv
-from kvstore.client.flow import PROCEDURES
 from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.contract.conftest import Nodes
 from tests.kvstore.interrupting_relay import InterruptingRelay
+from tests.kvstore.service.calls import PROCEDURES
 
 LoseReply = Callable[[str], object]
 
