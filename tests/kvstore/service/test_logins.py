@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -25,7 +26,7 @@ async def log_in(service: KvService, peer: Peer) -> Any:
     """Return the result of a login with the right password."""
     node: Any = FakeNode()
     admin_service = AdminService(outage_of(node), b"", service.recent_changes, service.log_in)
-    admin_service.serve(node, operations=node)
+    admin_service.serve(node, operations=Mock())
     method = admin_service.ADMIN_LOGIN
     procedure, caller = admin.ADMIN_V1.ADMIN_LOGIN, Identity(0, peer)
     call = Call(ServerConnection(peer), procedure, method, bytes(4), caller, args=(), limit=0)
