@@ -108,7 +108,9 @@ class authdh_server_verf(msgspec.Struct, frozen=True, gc=False):
                     fault) from None
 
 
-# The runs of words that codecs read and write at once.
+# Runs of words that codecs handle at once, named after a `struct` format.
+# Tables take a length: `_pack_iI_ns_255[n]` packs `iI` and n bytes (`ns`), where n <= 255.
+# `_unpack_nI[n]` reads `I` n times, and `_unpack_I_text[n]` reads `I` and n bytes of text.
 _authdh_namekind_of = {member.value: member for member in authdh_namekind}
 _pack_8s4s = struct.Struct(">8s4s").pack
 _pack_8sI = struct.Struct(">8sI").pack

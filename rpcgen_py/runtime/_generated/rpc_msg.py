@@ -317,7 +317,9 @@ class rpc_msg(msgspec.Struct, frozen=True, gc=False):
         return _rt.unpack_whole(unpack_rpc_msg, data, limit)
 
 
-# The runs of words that codecs read and write at once.
+# Runs of words that codecs handle at once, named after a `struct` format.
+# Tables take a length: `_pack_iI_ns_255[n]` packs `iI` and n bytes (`ns`), where n <= 255.
+# `_unpack_nI[n]` reads `I` n times, and `_unpack_I_text[n]` reads `I` and n bytes of text.
 _accept_stat_of = {member.value: member for member in accept_stat}
 _msg_type_of = {member.value: member for member in msg_type}
 _pack_2I_ns_3I_255 = _rt.short_packers("2I", "3I", 2, 255)

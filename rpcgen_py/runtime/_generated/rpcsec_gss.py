@@ -200,7 +200,9 @@ class rpc_gss_integ_data(msgspec.Struct, frozen=True, gc=False):
                     fault) from None
 
 
-# The runs of words that codecs read and write at once.
+# Runs of words that codecs handle at once, named after a `struct` format.
+# Tables take a length: `_pack_iI_ns_255[n]` packs `iI` and n bytes (`ns`), where n <= 255.
+# `_unpack_nI[n]` reads `I` n times, and `_unpack_I_text[n]` reads `I` and n bytes of text.
 _pack_5I_ns = _rt.Packers("5I", "s", "")
 _pack_I_ns = _rt.Packers("I", "s", "")
 _pack_I_ns_4I = _rt.Packers("I", "s", "4I")
