@@ -187,8 +187,7 @@ class CallQueue:
         )
         if not has_slot:
             raise DeadlineExceededError(
-                "timed out behind earlier calls of this client, which the cluster has not "
-                "answered; nothing was changed"
+                "timed out behind earlier calls of this client, which the cluster has not answered"
             )
 
     def release(self, deadline: Deadline, *, has_reply: bool) -> None:

@@ -14,6 +14,7 @@ from rpcgen_py.errors import (
     ConnectError,
     CredentialsError,
     GarbageArgumentsError,
+    HttpReplyError,
     NotSentError,
     ReplyError,
     ReplyTimeout,
@@ -51,8 +52,6 @@ _ERROR_CLASSES: Final[dict[int, type[KvError]]] = {
     kv.KV_FAILED: errors.NodeFailedError,
 }
 
-_MAY_HAVE_HAPPENED: Final = "; the change may have happened: read the keys to check"
-
 
 def check_reply(reply: Any) -> Any:
     """Return the reply if the call succeeded. Raises the matching `KvError` if it failed."""
@@ -60,17 +59,19 @@ def check_reply(reply: Any) -> Any:
     details = getattr(result, "error", None)
     if not isinstance(details, kv.kv_error):
         return reply
-    error_class = _ERROR_CLASSES.get(result.code, errors.KvError)
-    unreachable = tuple(node.address or f"node {node.id}" for node in details.unreachable)
-    unnamed = [name for name in unreachable if name not in details.message]
-    error = error_class(
-        f"{details.message}; not reached: {', '.join(unnamed)}" if unnamed else details.message,
+    error = _ERROR_CLASSES.get(result.code, errors.KvError)(
+        details.message,
         may_have_executed=details.executed != kv.KV_EXECUTED_NO,
         code=result.code,
         retry_after=details.retry_after_ms / 1000,
         leader_address=details.leader_address,
-        unreachable=unreachable,
+        unreachable=tuple(node.address or f"node {node.id}" for node in details.unreachable),
     )
+    error.reason, error.lease = details.reason, details.lease
+    if details.executed == kv.KV_EXECUTED_YES:
+        error.set_progress("the change was made")
+    if details.reason == kv.KV_REASON_NO_MAJORITY:
+        error.details = ("for details, see kvctl health",)
     if isinstance(error, errors.CompactedError):
         error.compacted_revision = reply.header.compacted_revision
     raise error
@@ -78,47 +79,43 @@ def check_reply(reply: Any) -> Any:
 
 def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool) -> KvError:
     """Return the `KvError` for a failed call. `is_write` is true if the call can change data."""
-    may_have_executed = is_write and getattr(failure, "executed", "unknown") != "no"
-    warning = _MAY_HAVE_HAPPENED if may_have_executed else ""
-    if isinstance(failure, AuthError | CredentialsError | TlsError):
-        rejection_class = (
-            errors.TlsHandshakeError
-            if isinstance(failure, TlsError)
-            else errors.PermissionDeniedError
-        )
-        return rejection_class(_describe_rejection(failure, address))
+    error = _convert(failure, address)
+    error.may_have_executed = is_write and getattr(failure, "executed", "unknown") != "no"
+    error.server = address
+    return error
+
+
+def _convert(failure: RpcError | XdrError, address: str) -> KvError:
+    """Return an error of the right class, whose message names `address` once."""
+    text = str(failure) if getattr(failure, "server", "") else f"{address}: {failure}"
+    if isinstance(failure, TlsError):
+        return errors.TlsHandshakeError(text)
+    if isinstance(failure, AuthError | CredentialsError):
+        reason = failure.reason
+        if isinstance(failure, AuthError) and failure.stat == AuthStat.AUTH_TOOWEAK:
+            reason = "the node accepts only encrypted calls; use TLS (tls=True, kvctl --tls)"
+        return errors.PermissionDeniedError(f"{address}: {reason}")
     if isinstance(failure, UnknownHostError):
         return errors.NodeUnreachableError(str(failure), unreachable=(address,))
-    text = str(failure)
+    is_http = any(isinstance(error, HttpReplyError) for error in (failure, failure.__cause__))
     # etcd, and an HTTP port with TLS, do not reply, so only the usual numbers reveal the mistake.
-    is_http = re.search(r":(2379|910\d)$", address) or "'HTTP' instead of RPC" in text
-    hint = f"; {port_advice(address)}" if is_http else ""
-    if isinstance(failure, NotSentError):
+    hint = f"; {port_advice(address)}" if is_http or re.search(r":(2379|910\d)$", address) else ""
+    if isinstance(failure, ConnectError):
         # The runtime has advice if another host refuses, but it is not specific to kvd.
-        text = text.removesuffix(f"; {failure.advice}")
         where = ", and not only on loopback (kvd --listen)" if failure.advice else ""
-        hint = (
-            f"; check that kvd runs there{where}{hint}" if isinstance(failure, ConnectError) else ""
-        )
-        if address.startswith("unix:") and "Permission denied" in text:
-            hint = "; check kvd's --socket-mode, and the permissions of the socket's directory"
-        subject = "cannot reach " if address in text else f"{address}: "
-        return errors.NodeUnreachableError(f"{subject}{text}{hint}", unreachable=(address,))
-    if isinstance(failure, ReplyTimeout):
-        advice = (
-            "; the change may still happen: read the keys to check" if may_have_executed else ""
-        )
-        return errors.DeadlineExceededError(
-            f"{failure}{hint}{advice}", may_have_executed=may_have_executed
-        )
+        advice = f"check that kvd runs there{where}{hint}"
+        if address.startswith("unix:") and isinstance(failure.__cause__, PermissionError):
+            advice = "check kvd's --socket-mode, and the permissions of the socket's directory"
+        text = f"cannot reach {failure.server or address}: {failure.reason}; {advice}"
+    if isinstance(failure, NotSentError):
+        return errors.NodeUnreachableError(text, unreachable=(address,))
     # The call was sent, but its reply did not arrive, for example because the connection was lost.
     if isinstance(failure, ReplyError) and not isinstance(failure, BadReplyError):
-        text = f"{failure}{hint}{warning}"
-        return errors.UnknownResultError(text, may_have_executed=may_have_executed)
+        is_late = isinstance(failure, ReplyTimeout)
+        error_class = errors.DeadlineExceededError if is_late else errors.UnknownResultError
+        return error_class(f"{failure}{hint}")
     is_invalid = isinstance(failure, GarbageArgumentsError)
-    error_class = errors.InvalidRequestError if is_invalid else errors.ProtocolError
-    prefix = "" if address in text else f"{address}: "
-    return error_class(f"{prefix}{text}{hint}{warning}", may_have_executed=may_have_executed)
+    return (errors.InvalidRequestError if is_invalid else errors.ProtocolError)(text + hint)
 
 
 def port_advice(address: str) -> str:
@@ -132,15 +129,6 @@ def port_advice(address: str) -> str:
 
 def store_closed_error(*, may_have_executed: bool) -> errors.StoreClosedError:
     """Return the error for a call that was in flight when the store was closed."""
-    warning = _MAY_HAVE_HAPPENED if may_have_executed else ""
     return errors.StoreClosedError(
-        f"the store was closed during this call{warning}", may_have_executed=may_have_executed
+        "the store was closed during this call", may_have_executed=may_have_executed
     )
-
-
-def _describe_rejection(failure: AuthError | CredentialsError | TlsError, address: str) -> str:
-    if isinstance(failure, TlsError):
-        return str(failure)
-    if isinstance(failure, AuthError) and failure.stat == AuthStat.AUTH_TOOWEAK:
-        return f"{address}: the node accepts only encrypted calls; use TLS (tls=True, kvctl --tls)"
-    return f"{address}: {failure.reason}"

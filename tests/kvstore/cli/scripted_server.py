@@ -15,6 +15,8 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.cli.main import PROGRAM
+from kvstore.mvcc.command_results import RequestError
+from kvstore.service.requests import to_kv_error
 from rpcgen_py.runtime import program
 from rpcgen_py.runtime.transport.blocking.server import Server
 from tests.network_namespaces import run_in_process
@@ -39,10 +41,7 @@ and returns either. A list holds the replies to successive calls.
 
 
 def error(code: int, message: str, **fields: Any) -> tuple[int, kv.kv_error]:
-    default = kv.kv_error(
-        message=message, retry_after_ms=0, leader_address="", executed=0, unreachable=()
-    )
-    return code, replace(default, **fields)
+    return code, replace(to_kv_error(RequestError(code, message)), **fields)
 
 
 def item(key: bytes, value: bytes = b"", **fields: int) -> kv.kv_item:

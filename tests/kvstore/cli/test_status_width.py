@@ -32,7 +32,9 @@ def large_status(*alarm_kinds: int) -> dict[str, Any]:
 
 
 def test_cluster_status_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    nodes: list[Any] = [SimpleNamespace(id=n, address=f"localhost:6500{n}") for n in (1, 2, 3)]
+    nodes: list[Any] = [
+        SimpleNamespace(id=n, address=f"localhost:6500{n}", is_removed=False) for n in (1, 2, 3)
+    ]
     reply = StatusReply(LARGE_HEADER, kv.kv_status_ok(**large_status(*ALARMS)))
     states = [
         cluster.NodeState(nodes[0], 4_194_304, reply, 0.001, error=""),

@@ -160,6 +160,8 @@ class FakeDriver:
         code, executed = ERROR_REPLIES[outcome]
         error = kv.kv_error(
             message=outcome,
+            reason=kv.KV_REASON_NONE,
+            lease=0,
             retry_after_ms=30 if outcome == "busy" else 0,
             leader_address="n1:1" if "leader" in outcome else "",
             executed=executed,

@@ -177,7 +177,7 @@ def test_silent_cluster_raises_deadline_error(cluster: Cluster, connect: Connect
         store.put("k", "0")
         for node in cluster.nodes:
             node.faults += ["drop_call"] * 99
-        with pytest.raises(errors.DeadlineExceededError, match="read the keys to check") as excinfo:
+        with pytest.raises(errors.DeadlineExceededError, match="may still happen") as excinfo:
             store.put("k", "1")
         assert excinfo.value.may_have_executed
         for node in cluster.nodes:

@@ -408,7 +408,8 @@ def test_repair_from_one_of_three_nodes(tmp_path: Path) -> None:
             assert stuck.returncode == ExitCode.UNAVAILABLE
             assert b"see kvctl health" in stuck.stderr, stuck.stderr
         put = kvctl("--timeout=2", "put", "k", "v", server=survivor.server)
-        assert b"kvctl: no quorum; nothing was changed; cannot reach" in put.stderr
+        assert b"kvctl: no quorum; cannot reach" in put.stderr
+        assert put.stderr.count(b"nothing was changed") == 1
         advice = kvctl("health", server=survivor.server).stdout
         assert b"use kvctl repair" in advice
         assert b"see kvctl health" not in advice

@@ -135,7 +135,7 @@ def test_denied_lease_is_named_in_hex(node: Kvd, capfd: pytest.CaptureFixture[st
     node.set_policy(policy())
     account = [f"--server={node.server}", "--timeout=60", "--user=app:a:secret"]
     PROGRAM.run([*account, "lease", "revoke", lease])
-    assert f"lease {lease} has keys" in capfd.readouterr().err
+    assert f"lease {lease}: this lease has keys" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize(

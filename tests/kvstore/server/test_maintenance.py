@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -127,7 +128,7 @@ def test_full_disk_raises_alarm(disk: Path) -> None:
         assert within(60, lambda: alarms(node) == [("no space", 1)])
         result = kvctl("put", "k", "w", server=node.server)
         assert result.returncode != 0
-        assert b"disk is full, nothing was changed" in result.stderr
+        assert re.search(rb"disk is full: .*; nothing was changed", result.stderr)
         assert node.ctl("get", "k2") == b"v\n"
         assert node.ctl("del", "k2") == b"1\n"
         filler.unlink()
@@ -212,7 +213,7 @@ def test_deletes_work_without_free_space(disk: Path) -> None:
         for number in range(20):
             node.ctl("del", f"k{number}")
         result = kvctl("put", "k", "w", server=node.server)
-        assert b"disk is full, nothing was changed" in result.stderr
+        assert re.search(rb"disk is full: .*; nothing was changed", result.stderr)
         node.stop()
         node.start()  # a single node elects itself
         assert node.ctl("get", "--prefix", "k", "--keys-only") == b""
@@ -255,7 +256,7 @@ def test_writes_are_rejected_when_memory_is_full(tmp_path: Path) -> None:
 
             def is_full() -> bool:
                 # The alarm may clear again if the node frees some memory.
-                with pytest.raises(NoSpaceError, match="memory is full, nothing was changed"):
+                with pytest.raises(NoSpaceError, match=r"memory is full: .*; nothing was changed"):
                     fill()
                 if ("no space", cluster.leader()) not in alarms(cluster.nodes[1]):
                     return False

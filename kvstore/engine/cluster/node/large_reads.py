@@ -105,7 +105,7 @@ def _continue_read(
         future.set_exception(disconnect_error())
     elif call.wait_deadline <= future.get_loop().time():
         activity = "reading the range; ask for fewer keys"
-        future.set_exception(deadline_error(activity, changes=False))
+        future.set_exception(deadline_error(activity))
     else:
         try:
             if (result := step()) is not None:

@@ -7,6 +7,8 @@ import pytest
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.api.etcd.translation import GrpcCode, add_items, error_for_result, fill_item
+from kvstore.engine.errors import NodeError
+from kvstore.service.requests import to_kv_error
 from rpcgen_py.runtime.context import Identity, Peer
 
 
@@ -23,9 +25,7 @@ from rpcgen_py.runtime.context import Identity, Peer
     ],
 )
 def test_unavailable_errors_match_etcd(code: int, executed: int, text: str) -> None:
-    error = kv.kv_error(
-        message="", retry_after_ms=0, leader_address="", executed=executed, unreachable=()
-    )
+    error = to_kv_error(NodeError(code, "", executed=executed))
     api_error = error_for_result(
         kv.kv_put_result_default(code, error), Identity(flavor=0, peer=Peer("tcp"))
     )
