@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvstore._generated import kv
-from rpcgen_py.runtime.program import Procedure
+from rpcgen_py.runtime.programs.program import Procedure
 
 CODE_OFFSET = 84
 """Offset of the result code in a record: 4 bytes of the record mark, 24 of the RPC reply, and 56 of

@@ -23,9 +23,9 @@ from rpcgen_py.runtime._generated.rpcsec_gss import (
     unpack_rpc_gss_integ_data,
 )
 from rpcgen_py.runtime.errors import STATUS_NAMES, BadReplyError, RpcError, XdrError
-from rpcgen_py.runtime.interpreter.codec import decode_at
-from rpcgen_py.runtime.message import read_reply
-from rpcgen_py.runtime.precomputed_headers import AUTH_TLS, is_reply
+from rpcgen_py.runtime.wire.message import read_reply
+from rpcgen_py.runtime.wire.precomputed_headers import AUTH_TLS, is_reply
+from rpcgen_py.runtime.xdr.interpreter.codec import decode_at
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,7 +9,6 @@ from time import perf_counter, sleep
 from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.cmdline.progress_line import progress
-from rpcgen_py.runtime.address import Address, parse_address
 from rpcgen_py.runtime.errors import (
     BadReplyError,
     CallRejectedError,
@@ -25,10 +24,11 @@ from rpcgen_py.runtime.errors import (
     RpcError,
     TlsError,
 )
-from rpcgen_py.runtime.program import Version, null_procedure
+from rpcgen_py.runtime.programs.program import Version, null_procedure
 from rpcgen_py.runtime.rpcbind.listing import addresses_on, list_services
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address
 from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.wire.address import Address, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, get_args, overlo
 
 from rpcgen_py import xdr_types as xdr
 from rpcgen_py.dynamic.json_values import from_json, to_json
-from rpcgen_py.runtime.interpreter.codec import decode, encode
-from rpcgen_py.runtime.interpreter.explain import described_types
+from rpcgen_py.runtime.xdr.interpreter.codec import decode, encode
+from rpcgen_py.runtime.xdr.interpreter.explain import described_types
 
 if TYPE_CHECKING:
-    from rpcgen_py.runtime.interpreter.types import Types
+    from rpcgen_py.runtime.xdr.interpreter.types import Types
 
 
 class GeneratedValue(Protocol):
@@ -74,7 +74,7 @@ def _describe_class(kind: type) -> tuple[Types, xdr.Ref]:
     describe = getattr(module, "_types", None)
     definitions: tuple[xdr.Definition, ...] = ()
     if describe:
-        _, definitions, _ = describe()  # an `xdr.Description`
+        _, definitions, _ = describe()  # a `primitives.Description`
     for definition in definitions:
         if not isinstance(definition, xdr.Struct | xdr.Union):
             continue

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.ir import named_types, types_in
 from rpcgen_py.dynamic.procedures import arguments_struct
-from rpcgen_py.runtime.interpreter.types import list_node, resolve
+from rpcgen_py.runtime.xdr.interpreter.types import list_node, resolve
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

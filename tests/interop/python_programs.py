@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from rpcgen_py.runtime.address import Address
 from rpcgen_py.runtime.auth.flavor import AuthSys
 from rpcgen_py.runtime.transport.client import connect, connect_async
+from rpcgen_py.runtime.wire.address import Address
 from tests.interop.c_programs import Endpoint
 from tests.interop.torture import Calls, Torture
 from tests.rpcgen_py.runtime.transport.harness import new_server

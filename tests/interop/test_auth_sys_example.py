@@ -16,7 +16,7 @@ import pytest
 
 from rpcgen_py import AUTH_SYS, AuthNone, AuthSys, connect, load
 from rpcgen_py.errors import AuthError, AuthStat
-from rpcgen_py.runtime.rate_limited_log import BURST
+from rpcgen_py.runtime.process.rate_limited_log import BURST
 from tests.interop.c_programs import PROJECT, require_tools
 from tests.kvstore.cluster import OPTIONS, started
 from tests.network_namespaces import first_line

@@ -13,7 +13,7 @@ import pytest
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.runtime.auth.flavor import AuthSys
-from rpcgen_py.runtime.interpreter.types import select_arm
+from rpcgen_py.runtime.xdr.interpreter.types import select_arm
 from tests.interop.c_programs import (
     RPC_CANTDECODEARGS,
     RPC_PROGUNAVAIL,

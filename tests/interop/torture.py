@@ -21,7 +21,8 @@ from typing import Any
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.frontend import load
 from rpcgen_py.dynamic.procedures import arguments_struct
-from rpcgen_py.runtime.interpreter.types import (
+from rpcgen_py.runtime.programs.program import Procedure
+from rpcgen_py.runtime.xdr.interpreter.types import (
     Concrete,
     Encodable,
     arm_key,
@@ -31,8 +32,7 @@ from rpcgen_py.runtime.interpreter.types import (
     resolve,
     select_arm,
 )
-from rpcgen_py.runtime.program import Procedure
-from rpcgen_py.runtime.xdr import DEFAULT_LIMIT
+from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
 from tests.interop.c_programs import INTERFACES
 from tests.network_namespaces import command
 from tests.properties.generated_values import GeneratedValues

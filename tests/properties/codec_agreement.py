@@ -26,8 +26,8 @@ from rpcgen_py.compiler.generate_module import generate
 from rpcgen_py.dynamic.dicts import GeneratedValue
 from rpcgen_py.dynamic.json_values import dumps, from_json, loads, to_json
 from rpcgen_py.runtime.errors import XdrError
-from rpcgen_py.runtime.interpreter.codec import decode, encode
-from rpcgen_py.runtime.interpreter.types import (
+from rpcgen_py.runtime.xdr.interpreter.codec import decode, encode
+from rpcgen_py.runtime.xdr.interpreter.types import (
     Concrete,
     arm_key,
     integer_range,
@@ -36,7 +36,7 @@ from rpcgen_py.runtime.interpreter.types import (
     resolve,
     select_arm,
 )
-from rpcgen_py.runtime.xdr import DEFAULT_LIMIT
+from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
 from tests.machine import require
 from tests.properties.generated_values import GeneratedValues
 from tests.properties.strategies import TypeValues, exact

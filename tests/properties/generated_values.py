@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.module_context import ModuleNames, arm_suffix
-from rpcgen_py.runtime.interpreter.types import (
+from rpcgen_py.runtime.xdr.interpreter.types import (
     Encodable,
     Walk,
     arm_key,
@@ -17,7 +17,7 @@ from rpcgen_py.runtime.interpreter.types import (
     run_walk,
     select_arm,
 )
-from rpcgen_py.runtime.xdr import DEFAULT_LIMIT
+from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

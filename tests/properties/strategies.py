@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from hypothesis import strategies as st
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.runtime.interpreter.types import (
+from rpcgen_py.runtime.xdr.interpreter.types import (
     Scalar,
     arm_key,
     discriminants,

@@ -16,8 +16,8 @@ from rpcgen_py.cli.comparison import Comparison
 from rpcgen_py.compiler import ir, recursion
 from rpcgen_py.compiler.diagnostics import Report
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.runtime.interpreter.codec import decode, encode
-from rpcgen_py.runtime.interpreter.types import (
+from rpcgen_py.runtime.xdr.interpreter.codec import decode, encode
+from rpcgen_py.runtime.xdr.interpreter.types import (
     arm_key,
     enum_has,
     integer_range,
@@ -32,7 +32,7 @@ from tests.properties.strategies import TypeValues
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from rpcgen_py.runtime.interpreter.types import Concrete
+    from rpcgen_py.runtime.xdr.interpreter.types import Concrete
 
 
 def flatten_value(unit: ir.Unit, type_: ir.Type, value: Any) -> Iterator[int | bytes]:

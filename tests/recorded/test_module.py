@@ -12,7 +12,7 @@ import pytest
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.runtime.interpreter.codec import encode
+from rpcgen_py.runtime.xdr.interpreter.codec import encode
 from rpcgen_py.testing import connect_async_to, connect_to
 from tests.interop.torture import boundary_values
 from tests.properties.generated_values import GeneratedValues

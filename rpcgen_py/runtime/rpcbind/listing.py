@@ -7,7 +7,6 @@ from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from rpcgen_py.runtime.address import Address, is_this_host
 from rpcgen_py.runtime.errors import (
     CallRejectedError,
     ConnectError,
@@ -25,6 +24,7 @@ from rpcgen_py.runtime.rpcbind.locate import (
     split_host,
 )
 from rpcgen_py.runtime.transport.sockets import host_of, resolve
+from rpcgen_py.runtime.wire.address import Address, is_this_host
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

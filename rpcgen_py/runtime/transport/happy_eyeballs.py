@@ -36,9 +36,9 @@ from rpcgen_py.runtime.transport.sockets import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from rpcgen_py.runtime.address import Address
     from rpcgen_py.runtime.transport.client_options import AddrInfo, ClientSockets, SocketAddress
     from rpcgen_py.runtime.transport.waiting import Waiter
+    from rpcgen_py.runtime.wire.address import Address
 
 ATTEMPT_DELAY: Final = 0.25
 """Seconds until the next address is tried, as RFC 8305 §8 recommends."""

@@ -13,12 +13,12 @@ from enum import Enum
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.record_marking import RecordError
-from rpcgen_py.runtime.server_core import Call
+from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.protocol.server_core import Call
+from rpcgen_py.runtime.wire.record_marking import RecordError
 
 if TYPE_CHECKING:
-    from rpcgen_py.runtime.server_core import ServerConnection, ServerCore
+    from rpcgen_py.runtime.protocol.server_core import ServerConnection, ServerCore
     from rpcgen_py.runtime.transport.limits import Limits
 
 log = rate_limited_logger(__name__)

@@ -17,7 +17,7 @@ from kvstore._generated import kv
 from kvstore.cli.main import PROGRAM
 from kvstore.mvcc.command_results import RequestError
 from kvstore.service.requests import to_kv_error
-from rpcgen_py.runtime import program
+from rpcgen_py.runtime.programs import program
 from rpcgen_py.runtime.transport.blocking.server import Server
 from tests.network_namespaces import run_in_process
 

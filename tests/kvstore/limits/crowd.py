@@ -13,7 +13,7 @@ from threading import Thread
 from typing import Any, Self
 
 from kvstore._generated import kv
-from rpcgen_py.runtime.record_marking import LAST
+from rpcgen_py.runtime.wire.record_marking import LAST
 from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import READY_WITHIN, Kvd, fetch, within

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor, authsys_parms
-from rpcgen_py.runtime.record_marking import RecordParser
+from rpcgen_py.runtime.wire.record_marking import RecordParser
 from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.changes import EVERYTHING, put_op, range_op
 from tests.kvstore.cluster import Cluster, within

@@ -12,8 +12,8 @@ from kvstore.service.admin import AdminService
 from kvstore.service.in_process_calls import HEADER
 from kvstore.service.kv_service import KvService
 from kvstore.service.policy import Policy
-from rpcgen_py.runtime.context import Identity, Peer, ProcessCredentials
-from rpcgen_py.runtime.server_call import Call, ServerConnection
+from rpcgen_py.runtime.programs.context import Identity, Peer, ProcessCredentials
+from rpcgen_py.runtime.protocol.server_call import Call, ServerConnection
 from tests.kvstore.service.accounts import ACCOUNTS
 from tests.kvstore.service.fake_node import FakeNode, outage_of
 

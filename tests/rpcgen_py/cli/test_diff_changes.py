@@ -22,7 +22,7 @@ from rpcgen_py.runtime.errors import (
     ProgramUnavailableError,
     XdrError,
 )
-from rpcgen_py.runtime.interpreter.codec import decode, encode
+from rpcgen_py.runtime.xdr.interpreter.codec import decode, encode
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from rpcgen_py import xdr_types as xdr
 from rpcgen_py.runtime.errors import IncompleteDataError, XdrError
-from rpcgen_py.runtime.interpreter.codec import decode_at, encode
-from rpcgen_py.runtime.interpreter.explain import described_types, plain_value
+from rpcgen_py.runtime.xdr.interpreter.codec import decode_at, encode
+from rpcgen_py.runtime.xdr.interpreter.explain import described_types, plain_value
 from tests.rpcgen_py.compiler.compiling import import_modules, new_package, write_package
 from tests.rpcgen_py.compiler.mapping_sources import LISTS, TYPES
 

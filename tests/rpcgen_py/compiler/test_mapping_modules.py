@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from rpcgen_py.runtime.client_core import ClientCore
 from rpcgen_py.runtime.errors import XdrError
-from rpcgen_py.runtime.record_marking import SplitPoint, SplitRecord
+from rpcgen_py.runtime.protocol.client_core import ClientCore
+from rpcgen_py.runtime.wire.record_marking import SplitPoint, SplitRecord
 from tests.rpcgen_py.compiler.compiling import (
     covers_mapping_rows,
     documented_rows,

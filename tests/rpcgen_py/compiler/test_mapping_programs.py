@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from rpcgen_py.runtime.errors import ProcedureUnavailableError, XdrError
-from rpcgen_py.runtime.program import Procedure, Program, Version
-from rpcgen_py.runtime.server_core import ServerCore
+from rpcgen_py.runtime.programs.program import Procedure, Program, Version
+from rpcgen_py.runtime.protocol.server_core import ServerCore
 from tests.rpcgen_py.compiler.compiling import covers_mapping_rows
 from tests.rpcgen_py.compiler.mapping_sources import AWKWARD, PROGRAMS
 

@@ -11,7 +11,7 @@ from rpcgen_py.compiler.frontend import load
 from rpcgen_py.dynamic.json_values import from_json, to_json
 from rpcgen_py.dynamic.names import find_type
 from rpcgen_py.runtime.errors import XdrError
-from rpcgen_py.runtime.interpreter.codec import decode, encode
+from rpcgen_py.runtime.xdr.interpreter.codec import decode, encode
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -15,9 +15,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from rpcgen_py import XdrError, multiple_results, xdr_types
-from rpcgen_py.runtime.interpreter.codec import encode
-from rpcgen_py.runtime.interpreter.explain import described_types, plain_value
-from rpcgen_py.runtime.xdr import DEFAULT_LIMIT
+from rpcgen_py.runtime.xdr.interpreter.codec import encode
+from rpcgen_py.runtime.xdr.interpreter.explain import described_types, plain_value
+from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
 from tests.docs.pages import page, section
 from tests.rpcgen_py.compiler.compiling import covers_mapping_rows
 

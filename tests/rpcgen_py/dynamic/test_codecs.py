@@ -18,7 +18,7 @@ from rpcgen_py.compiler.frontend import load
 from rpcgen_py.dynamic.json_values import dumps, from_json, loads, to_json, zero_value
 from rpcgen_py.dynamic.names import find_procedure, find_type
 from rpcgen_py.runtime.errors import IncompleteDataError, XdrError
-from rpcgen_py.runtime.interpreter.codec import decode, decode_at, encode
+from rpcgen_py.runtime.xdr.interpreter.codec import decode, decode_at, encode
 
 pytestmark = pytest.mark.core
 
@@ -413,7 +413,7 @@ def test_invalid_external_data_is_rejected(external: ir.Unit) -> None:
         decode(external, ir.Ref("external", "record"), bytes.fromhex("000000070000ffff00000009"))
 
 
-@pytest.mark.parametrize("target", ["no.such.Type", "rpcgen_py.runtime.xdr.Nothing"])
+@pytest.mark.parametrize("target", ["no.such.Type", "rpcgen_py.runtime.xdr.primitives.Nothing"])
 def test_missing_external_codec_is_reported(
     source: Path, target: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -18,7 +18,7 @@ from rpcgen_py.runtime._generated.rpc_msg import (
     accepted_data_PROG_MISMATCH,
     auth_stat,
 )
-from rpcgen_py.runtime.address import MAX_UNIX_PATH, Address, parse_address
+from rpcgen_py.runtime.wire.address import MAX_UNIX_PATH, Address, parse_address
 from sunrpc_calc._generated.calc import (
     answer,
     answer_CALC_DIVISION_BY_ZERO,

@@ -16,8 +16,8 @@ from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.frontend import load
 from rpcgen_py.dynamic.names import procedures
 from rpcgen_py.dynamic.procedures import arguments_struct
-from rpcgen_py.runtime.interpreter.codec import encode
-from rpcgen_py.runtime.interpreter.types import arm_key, list_node, resolve, select_arm
+from rpcgen_py.runtime.xdr.interpreter.codec import encode
+from rpcgen_py.runtime.xdr.interpreter.types import arm_key, list_node, resolve, select_arm
 from tests.properties.strategies import TypeValues
 from tests.rpcgen_py.wireshark import tshark
 from tests.rpcgen_py.wireshark.tshark import Capture, call, record, reply
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from rpcgen_py.dynamic.names import QualifiedProcedure
-    from rpcgen_py.runtime.interpreter.types import Encodable
+    from rpcgen_py.runtime.xdr.interpreter.types import Encodable
 
 
 Leaf = tuple[str, Any]

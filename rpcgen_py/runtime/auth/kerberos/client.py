@@ -44,7 +44,7 @@ from rpcgen_py.runtime.errors import (
     RpcError,
     XdrError,
 )
-from rpcgen_py.runtime.precomputed_headers import EMPTY_AUTH, SUCCESS
+from rpcgen_py.runtime.wire.precomputed_headers import EMPTY_AUTH, SUCCESS
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -13,7 +13,7 @@ from rpcgen_py.requirements import install_command
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor
 from rpcgen_py.runtime._generated.rpcsec_gss import rpc_gss_proc, rpc_gss_service
 from rpcgen_py.runtime.errors import XdrError
-from rpcgen_py.runtime.xdr import Packers
+from rpcgen_py.runtime.xdr.primitives import Packers
 
 __all__ = ["GSSError", "raw"]  # without this, mypy would not let `client` import them from here
 # Plain ints, because looking up an enum member takes as long as ten function calls.

@@ -39,16 +39,16 @@ from rpcgen_py.runtime.auth.kerberos.protection import (
     library_message,
     raw,
 )
-from rpcgen_py.runtime.context import Identity
-from rpcgen_py.runtime.duplicate_request_cache import SequenceWindow
+from rpcgen_py.runtime.auth.sequence_window import SequenceWindow
 from rpcgen_py.runtime.errors import AuthError, AuthStat, CredentialsError, XdrError
-from rpcgen_py.runtime.message import read_auth
-from rpcgen_py.runtime.precomputed_headers import EMPTY_AUTH, SUCCESS
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.programs.context import Identity
+from rpcgen_py.runtime.wire.message import read_auth
+from rpcgen_py.runtime.wire.precomputed_headers import EMPTY_AUTH, SUCCESS
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.auth.flavor import AcceptedCall
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py.runtime.programs.context import Peer
 
 log = rate_limited_logger(__name__)
 

@@ -7,7 +7,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.client_options import ClientSockets
 from rpcgen_py.runtime.transport.happy_eyeballs import connect_with
 from rpcgen_py.runtime.transport.sockets import peer_of, resolve_with
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable
 
-    from rpcgen_py.runtime.address import Address, Transport
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py.runtime.programs.context import Peer
     from rpcgen_py.runtime.transport.client_options import AddrInfo
+    from rpcgen_py.runtime.wire.address import Address, Transport
 
 log = rate_limited_logger(__name__)
 

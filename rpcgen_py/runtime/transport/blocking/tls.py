@@ -13,7 +13,7 @@ import threading
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from rpcgen_py.runtime.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls, start_server_tls
 from rpcgen_py.runtime.transport.sockets import (
     DONT_WAIT,
@@ -23,7 +23,7 @@ from rpcgen_py.runtime.transport.sockets import (
 )
 
 if TYPE_CHECKING:
-    from rpcgen_py.runtime.context import Peer
+    from rpcgen_py.runtime.programs.context import Peer
     from rpcgen_py.runtime.tls.session import TlsContexts, TlsSession
 
 log = rate_limited_logger(__name__)

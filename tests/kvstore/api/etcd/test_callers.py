@@ -12,7 +12,7 @@ from kvstore.api.etcd.translation import ApiError, GrpcCode
 from kvstore.service.accounts import TOKEN_SECONDS, Authenticator
 from kvstore.service.kv_service import KvService
 from kvstore.service.policy import Policy, parse_policy
-from rpcgen_py.runtime.context import Peer
+from rpcgen_py.runtime.programs.context import Peer
 from tests.kvstore.api.etcd.fake_api import serving_api
 from tests.kvstore.api.etcd.grpc_calls import start_call
 from tests.kvstore.api.etcd.nodes import ApiNode

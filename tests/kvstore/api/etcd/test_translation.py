@@ -9,7 +9,7 @@ from kvstore._generated import kv
 from kvstore.api.etcd.translation import GrpcCode, add_items, error_for_result, fill_item
 from kvstore.engine.errors import NodeError
 from kvstore.service.requests import to_kv_error
-from rpcgen_py.runtime.context import Identity, Peer
+from rpcgen_py.runtime.programs.context import Identity, Peer
 
 
 @pytest.mark.parametrize(

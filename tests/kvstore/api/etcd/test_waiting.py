@@ -28,7 +28,7 @@ from kvstore.engine.errors import NodeError
 from kvstore.service.health import ProcessHealth
 from kvstore.service.kv_service import KvService
 from kvstore.service.requests import reply_header
-from rpcgen_py.runtime.context import Identity, Peer
+from rpcgen_py.runtime.programs.context import Identity, Peer
 from tests.kvstore.api.etcd.fake_api import access_to, serving_api
 from tests.kvstore.api.etcd.grpc_calls import GRPC, frame, receive, send, start_call
 from tests.kvstore.api.etcd.lock_callers import Caller, queue

@@ -11,12 +11,12 @@ from typing import Protocol
 
 import pytest
 
-from rpcgen_py.runtime.address import Address, parse_address
-from rpcgen_py.runtime.program import Version
+from rpcgen_py.runtime.programs.program import Version
 from rpcgen_py.runtime.rpcbind import locate
 from rpcgen_py.runtime.rpcbind.client import Rpcbind
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.connection import Connection
+from rpcgen_py.runtime.wire.address import Address, parse_address
 from tests.network_namespaces import PrivateHost
 from tests.rpcgen_py.runtime.rpcbind_hosts import Host, Netid, network_of
 

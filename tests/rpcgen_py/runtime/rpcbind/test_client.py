@@ -16,12 +16,12 @@ from rpcgen_py.runtime._generated.rpcbind import RPCBVERS4Server
 from rpcgen_py.runtime.errors import (
     ReplyTimeout,
 )
-from rpcgen_py.runtime.portmapper import (
+from rpcgen_py.runtime.protocol.server_core import Handler
+from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service, format_universal, parse_universal
+from rpcgen_py.runtime.rpcbind.portmapper import (
     PortmapperVersion3,
     Registry,
 )
-from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service, format_universal, parse_universal
-from rpcgen_py.runtime.server_core import Handler
 from tests.rpcgen_py.runtime.transport.harness import hosting
 
 

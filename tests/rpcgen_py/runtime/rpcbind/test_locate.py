@@ -15,7 +15,6 @@ import pytest
 
 from rpcgen_py.cli.main import main
 from rpcgen_py.runtime._generated.rpcbind import RPCBVERS4Server, rp__list, rpcb
-from rpcgen_py.runtime.address import Address, parse_address
 from rpcgen_py.runtime.errors import (
     BadReplyError,
     ConnectError,
@@ -24,14 +23,15 @@ from rpcgen_py.runtime.errors import (
     ReplyTimeout,
 )
 from rpcgen_py.runtime.generated import Context
-from rpcgen_py.runtime.portmapper import Portmapper
-from rpcgen_py.runtime.program import Version
+from rpcgen_py.runtime.programs.program import Version
 from rpcgen_py.runtime.rpcbind import locate
 from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address, parse_registered_address
+from rpcgen_py.runtime.rpcbind.portmapper import Portmapper
 from rpcgen_py.runtime.rpcbind.registration import Registration
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.dialer import Backoff
+from rpcgen_py.runtime.wire.address import Address, parse_address
 from sunrpc_calc._generated.calc import CALC_PROG
 from tests.network_namespaces import PrivateHost, command, first_line
 from tests.ports import free_ports

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from rpcgen_py import Server
-from rpcgen_py.runtime.address import Address
+from rpcgen_py.runtime.wire.address import Address
 from sunrpc_calc._generated.calc import (
     CALC_V1AsyncClient,
     CALC_V1AsyncServer,

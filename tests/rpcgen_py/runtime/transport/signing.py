@@ -13,10 +13,10 @@ from itertools import count
 from struct import unpack
 
 from rpcgen_py.runtime.auth.flavor import AcceptedCall, CallProtection, FlavorReply
-from rpcgen_py.runtime.context import Identity, Peer
 from rpcgen_py.runtime.errors import AuthError, AuthStat, BadReplyError, XdrError
-from rpcgen_py.runtime.message import read_auth
-from rpcgen_py.runtime.precomputed_headers import SUCCESS
+from rpcgen_py.runtime.programs.context import Identity, Peer
+from rpcgen_py.runtime.wire.message import read_auth
+from rpcgen_py.runtime.wire.precomputed_headers import SUCCESS
 from tests.rpcgen_py.runtime.wire.messages import auth, words
 
 FLAVOR = 390_000

@@ -20,7 +20,6 @@ import pytest
 
 from rpcgen_py import connect, connect_async
 from rpcgen_py.errors import RemoteSystemError, XdrError
-from rpcgen_py.runtime.address import parse_address
 from rpcgen_py.runtime.errors import (
     ConnectError,
     ConnectionLostError,
@@ -30,6 +29,7 @@ from rpcgen_py.runtime.errors import (
     ReplyTooLargeError,
     RpcError,
 )
+from rpcgen_py.runtime.wire.address import parse_address
 from tests.rpcgen_py.conftest import CompileText
 from tests.rpcgen_py.runtime.transport import closing_server
 from tests.rpcgen_py.runtime.transport.closing_server import reply_to_call

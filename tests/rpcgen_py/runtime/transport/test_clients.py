@@ -12,9 +12,9 @@ import pytest
 
 from rpcgen_py import broadcast
 from rpcgen_py.errors import XdrError
-from rpcgen_py.runtime.address import parse_address
 from rpcgen_py.runtime.auth.flavor import AuthSys
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentError, ReplyTimeout
+from rpcgen_py.runtime.wire.address import parse_address
 from sunrpc_calc._generated.calc import CALC_V1, operands
 from tests.rpcgen_py.runtime.transport.harness import (
     SECURE_HOST,

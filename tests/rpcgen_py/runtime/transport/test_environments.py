@@ -130,7 +130,7 @@ def test_imports_without_linux_features() -> None:
 
 WITHOUT_STANDARD_LIBRARY = """
 import asyncio, sys
-from rpcgen_py.runtime.client_core import ClientCore
+from rpcgen_py.runtime.protocol.client_core import ClientCore
 from rpcgen_py.runtime.transport.aio.link import ClientProtocol
 
 async def main():

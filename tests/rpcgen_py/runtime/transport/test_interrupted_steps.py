@@ -16,8 +16,8 @@ import pytest
 
 from rpcgen_py import TlsOptions, connect, connect_async
 from rpcgen_py.errors import RpcError
-from rpcgen_py.runtime.address import FoundAddress, parse_address
 from rpcgen_py.runtime.transport.waiting import result_of, run_blocking
+from rpcgen_py.runtime.wire.address import FoundAddress, parse_address
 from tests.certificates import authority
 from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport.harness import LOOPS, STEP_TIMEOUT, serving

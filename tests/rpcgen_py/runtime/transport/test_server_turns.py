@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from rpcgen_py.runtime.context import Context
 from rpcgen_py.runtime.errors import XdrError
+from rpcgen_py.runtime.programs.context import Context
 from rpcgen_py.runtime.tls.session import ALPN, null_call
 from rpcgen_py.runtime.transport.limits import URGENT
 from tests.rpcgen_py.runtime.transport.harness import (

@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 from rpcgen_py.runtime.errors import ReplyTimeout
-from rpcgen_py.runtime.record_marking import RecordParser
 from rpcgen_py.runtime.transport import sockets
 from rpcgen_py.runtime.transport.aio import link as aio_link
 from rpcgen_py.runtime.transport.aio import server_stream as asyncio_server_stream
@@ -30,6 +29,7 @@ from rpcgen_py.runtime.transport.sockets import (
     await_events,
     unacknowledged_bytes,
 )
+from rpcgen_py.runtime.wire.record_marking import RecordParser
 from tests.rpcgen_py.runtime.transport.harness import (
     SECURE_HOST,
     STEP_TIMEOUT,

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from rpcgen_py.runtime.context import Context, Identity
 from rpcgen_py.runtime.generated import NO_REPLY
-from rpcgen_py.runtime.program import Procedure
+from rpcgen_py.runtime.programs.context import Context, Identity
+from rpcgen_py.runtime.programs.program import Procedure
 from sunrpc_calc._generated.calc import (
     CALC_V1AsyncServer,
     CALC_V1Server,

@@ -29,8 +29,8 @@ from rpcgen_py.runtime._generated.rpc_msg import unpack_opaque_auth
 from rpcgen_py.runtime.auth.dh.client import AuthDh, DhProtection, DhSession
 from rpcgen_py.runtime.auth.dh.keys import DhKeys, add_new_key, decrypt, encrypt, with_parity
 from rpcgen_py.runtime.auth.dh.server import MAX_CONVERSATIONS, DhServer
-from rpcgen_py.runtime.context import Peer
 from rpcgen_py.runtime.errors import AuthError, AuthStat, BadReplyError, CredentialsError
+from rpcgen_py.runtime.programs.context import Peer
 from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncServer, operands
 from sunrpc_calc.service import Calculator1
 from tests.network_namespaces import first_line, run_in_process

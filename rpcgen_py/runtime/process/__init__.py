@@ -1,0 +1,1 @@
+"""What the runtime needs from its process: signals, cancellation, logs and reloaded files."""

@@ -1,0 +1,475 @@
+"""The encoder and the decoder: plain Python values ↔ XDR bytes.
+
+`xdrlib3` reads and writes the numbers and the padding, so generated codecs are tested against it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+from struct import calcsize, unpack
+from typing import TYPE_CHECKING, Any, Final
+
+from xdrlib3 import ConversionError, Packer, Unpacker
+
+from rpcgen_py import xdr_types as xdr
+from rpcgen_py.runtime.errors import IncompleteDataError, XdrError, describe_leftover
+from rpcgen_py.runtime.xdr.conversion import pack_chars, unencodable, unpack_chars
+from rpcgen_py.runtime.xdr.interpreter.types import (
+    Encodable,
+    Path,
+    Recursion,
+    Scalar,
+    Types,
+    Walk,
+    arm_key,
+    check_count,
+    check_length,
+    enum_has,
+    list_node,
+    load_external,
+    may_be_none,
+    mismatch,
+    problem,
+    resolve,
+    run_walk,
+    select_arm,
+    to_integer,
+)
+from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+_ANY_BITS: Final[Mapping[xdr.Integer | xdr.Float, tuple[str, str]]] = {
+    xdr.Integer(32, signed=True): ("int", "i"),
+    xdr.Integer(32, signed=False): ("uint", "I"),
+    xdr.Integer(64, signed=True): ("hyper", "q"),
+    xdr.Integer(64, signed=False): ("uhyper", "Q"),
+    xdr.Float(32): ("float", "f"),
+    xdr.Float(64): ("double", "d"),
+}
+"""The types for which all bit patterns are valid: their `xdrlib3` names and `struct` codes.
+
+`struct` reads arrays of them ten times as fast as `xdrlib3`.
+"""
+
+
+def decode(types: Types, type_: Encodable, data: bytes, limit: int = DEFAULT_LIMIT) -> Any:
+    """Decode `data`, which must contain exactly one value of `type_`.
+
+    Raises `XdrError`.
+    """
+    value, offset = decode_at(types, type_, data, 0, len(data), limit)
+    if offset != len(data):
+        raise XdrError(f"{describe_leftover(len(data) - offset)} after the value")
+    return value
+
+
+def decode_at(
+    types: Types,
+    type_: Encodable,
+    data: bytes,
+    offset: int,
+    end: int,
+    limit: int = DEFAULT_LIMIT,
+    max_values: float = inf,
+) -> tuple[Any, int]:
+    """Return the value of `type_` that starts at `offset`, and the offset after it.
+
+    Nothing at or after `end` is read. `limit` is the maximum length of a `<>` array, string or
+    opaque data. `max_values` caps the total number of values decoded. Raises `XdrError`.
+    """
+    decoder = _Decoder(types, data[offset:end], limit, max_values)
+    value = run_walk(decoder.read_value(type_, path=None, depth=0))
+    return value, offset + decoder.unpacker.get_position()
+
+
+class _Decoder:
+    """The state of a walk that decodes one value."""
+
+    def __init__(self, types: Types, data: bytes, limit: int, max_values: float) -> None:
+        self.types = types
+        self.data = data
+        self.unpacker = Unpacker(data)
+        self.limit = limit
+        self.values_left = max_values
+        self.depth_inside = Recursion(types).depth_inside
+        self.sizes: dict[int, int] = {}  # the cache of `minimum_size`
+
+    def read_value(self, type_: Encodable, path: Path, depth: int) -> Walk:
+        """Read the next value. `depth` is the number of enclosing recursive values."""
+        self.values_left -= 1
+        if self.values_left < 0:  # this limit is only set for data known to be invalid
+            raise problem("invalid data here or in a later field", path)
+        concrete = resolve(self.types, type_)
+        match concrete:
+            case xdr.FixedArray(element=element, size=size):
+                value = yield self._elements(element, size, path, depth)
+            case xdr.Array(element=element):
+                value = yield self._elements(element, self._count(concrete, path), path, depth)
+            case xdr.Optional():
+                value = yield self._optional(concrete, path, depth)
+            case xdr.Struct(fields=fields):
+                value = yield self._fields(fields, path, self.depth_inside(concrete, path, depth))
+            case xdr.Union():
+                value = yield self._union(concrete, path, self.depth_inside(concrete, path, depth))
+            case xdr.Integer():
+                value = self._integer(concrete, path)
+            case xdr.Enum():
+                value = self._enum(concrete, path)
+            case xdr.External():
+                value = self._external(concrete, path)
+            case _:
+                value = self._scalar(concrete, path)
+        return value
+
+    def _scalar(self, type_: Scalar, path: Path) -> bool | float | bytes | str | None:
+        value: bool | float | bytes | str | None
+        match type_:
+            case xdr.Bool():
+                value = self._bool(path)
+            case xdr.Float():
+                value = self._read(_ANY_BITS[type_][0], path)
+            case xdr.String(max_length=max_length, encoding=encoding):
+                value = self._bytes(max_length, path).decode(encoding, "surrogateescape")
+            case xdr.Opaque(max_length=max_length):
+                value = self._bytes(max_length, path)
+            case xdr.FixedOpaque(size=size):
+                value = self._fixed_bytes(size, path)
+            case xdr.Quadruple():
+                value = self._fixed_bytes(16, path)
+            case xdr.CharArray():
+                value = self._chars(type_, path)
+            case xdr.Void():
+                value = None
+        return value
+
+    def _read(self, name: str, path: Path, *arguments: object) -> Any:
+        """Read a value whose type has this name in `xdrlib3`."""
+        try:
+            return getattr(self.unpacker, f"unpack_{name}")(*arguments)
+        except EOFError:
+            detail = f"the data ends inside this value, at byte {len(self.data)}"
+            raise problem(detail, path, kind=IncompleteDataError) from None
+
+    def _fixed_bytes(self, size: int, path: Path) -> bytes:
+        """Read `size` bytes, and skip their padding."""
+        return bytes(self._read("fopaque", path, size))
+
+    def _integer(self, integer: xdr.Integer, path: Path) -> int:
+        name = "int" if integer.bits < 32 else _ANY_BITS[integer][0]
+        return to_integer(integer, self._read(name, path), path)
+
+    def _bool(self, path: Path) -> bool:
+        value = self._read("uint", path)
+        if value not in {0, 1}:
+            raise problem(f"{value} is neither 0 (false) nor 1 (true)", path)
+        return bool(value)
+
+    def _enum(self, enum: xdr.Enum, path: Path) -> int:
+        value: int = self._read("int", path)
+        if not enum_has(enum, value):
+            detail = f"{value} is not a value of enum {enum.name} (--open-enums keeps such values)"
+            raise problem(detail, path)
+        return value
+
+    def _bytes(self, max_length: int | None, path: Path) -> bytes:
+        length = self._read("uint", path)
+        check_length(length, max_length, self.limit, path, "bytes")
+        return self._fixed_bytes(length, path)
+
+    def _chars(self, chars: xdr.CharArray, path: Path) -> bytes:
+        count = chars.size
+        if count is None:
+            count = self._read("uint", path)
+            check_length(count, chars.max_length, self.limit, path, "characters")
+        words = self._fixed_bytes(4 * count, path)
+        try:
+            return unpack_chars(words)
+        except ValueError:
+            raise problem("some characters do not fit in a byte", path) from None
+
+    def _count(self, array: xdr.Array, path: Path) -> int:
+        count: int = self._read("uint", path)
+        min_size = check_count(self.types, array, count, self.limit, path, self.sizes)
+        available = len(self.data) - self.unpacker.get_position()
+        if min_size > available:
+            detail = f"{count} elements take at least {min_size} bytes, but {available} follow"
+            raise problem(detail, path, kind=IncompleteDataError)
+        return count
+
+    def _elements(self, element: xdr.Type, count: int, path: Path, depth: int) -> Walk:
+        concrete = resolve(self.types, element)
+        if isinstance(concrete, xdr.Integer | xdr.Float) and concrete in _ANY_BITS:
+            layout = f">{count}{_ANY_BITS[concrete][1]}"
+            return list(unpack(layout, self._fixed_bytes(calcsize(layout), path)))
+        elements = []
+        for index in range(count):
+            elements.append((yield self.read_value(element, (path, index), depth)))  # noqa: PERF401 (a comprehension cannot yield)
+        return elements
+
+    def _optional(self, optional: xdr.Optional, path: Path, depth: int) -> Walk:
+        node = list_node(self.types, optional)
+        if node is not None:
+            return (yield self._list(node, path, depth))
+        if not self._bool(path):
+            return None
+        value = yield self.read_value(optional.element, path, depth)
+        # If the value can itself be None, wrap it in a list to show that it is present.
+        return [value] if may_be_none(self.types, optional.element) else value
+
+    def _list(self, node: xdr.Struct, path: Path, depth: int) -> Walk:
+        nodes: list[dict[str, Any]] = []
+        depth = self.depth_inside(node, path, depth)
+        # Skip each node's last field, the link to the next node.
+        while self._bool(node_path := (path, len(nodes))):
+            nodes.append((yield self._fields(node.fields[:-1], node_path, depth)))
+        return nodes
+
+    def _fields(self, fields: tuple[xdr.Field, ...], path: Path, depth: int) -> Walk:
+        value = {}
+        for field in fields:
+            value[field.name] = yield self.read_value(field.type, (path, field.name), depth)
+        return value
+
+    def _union(self, union: xdr.Union, path: Path, depth: int) -> Walk:
+        name = union.discriminant.name
+        discriminant = yield self.read_value(union.discriminant.type, (path, name), depth)
+        arm = select_arm(union, discriminant)
+        if arm is None:
+            raise problem(f"{discriminant} selects no arm of union {union.name}", (path, name))
+        value = {name: discriminant}
+        if arm.field is not None:
+            key = arm_key(union, arm.field)
+            value[key] = yield self.read_value(arm.field.type, (path, key), depth)
+        return value
+
+    def _external(self, external: xdr.External, path: Path) -> bytes:
+        data, start = self.data, self.unpacker.get_position()
+        try:
+            _, end = load_external(external).unpack(data, start, len(data), self.limit)
+        except XdrError as error:
+            raise problem(error.detail, path, error.path, type(error)) from None
+        return self._fixed_bytes(end - start, path)
+
+
+def encode(types: Types, type_: Encodable, value: object, limit: int = DEFAULT_LIMIT) -> bytes:
+    """Return the encoding of `value`.
+
+    Raises `XdrError`, which names the field, if the value does not fit `type_`. `limit` is the
+    maximum length of a `<>` array, string or opaque data, for which the `.x` file declares none.
+    """
+    encoder = _Encoder(types, limit)
+    run_walk(encoder.append_value(type_, value, path=None, depth=0))
+    return encoder.packer.get_buffer()
+
+
+class _Encoder:
+    """The state of a walk that encodes one value."""
+
+    def __init__(self, types: Types, limit: int) -> None:
+        self.types = types
+        self.packer = Packer()
+        self.limit = limit
+        self.depth_inside = Recursion(types).depth_inside
+        self.sizes: dict[int, int] = {}  # the cache of `minimum_size`
+
+    def append_value(self, type_: Encodable, value: object, path: Path, depth: int) -> Walk:
+        """Append `value`. `depth` is the number of enclosing recursive values."""
+        concrete = resolve(self.types, type_)
+        match concrete:
+            case xdr.FixedArray(element=element, size=size):
+                items = _items(value, path)
+                if len(items) != size:
+                    raise problem(f"{len(items)} elements, not {size}", path)
+                yield self._elements(element, items, path, depth)
+            case xdr.Array(element=element):
+                items = _items(value, path)
+                check_count(self.types, concrete, len(items), self.limit, path, self.sizes)
+                self.packer.pack_uint(len(items))
+                yield self._elements(element, items, path, depth)
+            case xdr.Optional():
+                yield self._optional(concrete, value, path, depth)
+            case xdr.Struct(fields=fields):
+                yield self._fields(fields, value, path, self.depth_inside(concrete, path, depth))
+            case xdr.Union():
+                yield self._union(concrete, value, path, self.depth_inside(concrete, path, depth))
+            case xdr.Integer():
+                self._integer(concrete, value, path)
+            case xdr.Enum():
+                self._enum(concrete, value, path)
+            case xdr.External():
+                self._external(concrete, value, path)
+            case _:
+                self._scalar(concrete, value, path)
+
+    def _scalar(  # noqa: C901 (one branch for each kind of type)
+        self, type_: Scalar, value: object, path: Path
+    ) -> None:
+        match type_:
+            case xdr.Bool():
+                if not isinstance(value, bool):
+                    raise mismatch("a bool", value, path)
+                self.packer.pack_uint(value)
+            case xdr.Float(bits=bits):
+                self._float(bits, value, path)
+            case xdr.String(max_length=max_length, encoding=encoding):
+                self._bytes(_text_bytes(value, encoding, path), max_length, path)
+            case xdr.Opaque(max_length=max_length):
+                self._bytes(_opaque(value, path), max_length, path)
+            case xdr.FixedOpaque(size=size):
+                self._fixed_bytes(_opaque(value, path), size, path)
+            case xdr.Quadruple():
+                self._fixed_bytes(_opaque(value, path), 16, path)
+            case xdr.CharArray():
+                self._chars(type_, _opaque(value, path), path)
+            case xdr.Void():
+                if value is not None:
+                    raise mismatch("None", value, path)
+
+    def _number(self, name: str, value: float) -> None:
+        """Append a number whose type has this name in `xdrlib3`."""
+        getattr(self.packer, f"pack_{name}")(value)
+
+    def _padded(self, data: bytes) -> None:
+        self.packer.pack_fopaque(len(data), data)
+
+    def _float(self, bits: int, value: object, path: Path) -> None:
+        if isinstance(value, bool) or not isinstance(value, float | int):
+            raise mismatch("a float", value, path)
+        try:
+            self._number("float" if bits == 32 else "double", value)
+        except (ConversionError, OverflowError):
+            raise problem(f"{value} does not fit {bits} bits", path) from None
+
+    def _integer(self, integer: xdr.Integer, value: object, path: Path) -> None:
+        if isinstance(value, bool) or not isinstance(value, int):
+            raise mismatch("an int", value, path)
+        value = to_integer(integer, value, path)
+        self._number("int" if integer.bits < 32 else _ANY_BITS[integer][0], value)
+
+    def _enum(self, enum: xdr.Enum, value: object, path: Path) -> None:
+        if isinstance(value, bool) or not isinstance(value, int):
+            raise mismatch("an int", value, path)
+        if not enum_has(enum, value):
+            raise problem(f"{value} is not a value of enum {enum.name}", path)
+        self.packer.pack_int(value)
+
+    def _bytes(self, data: bytes, max_length: int | None, path: Path) -> None:
+        check_length(len(data), max_length, self.limit, path, "bytes")
+        self.packer.pack_opaque(data)
+
+    def _fixed_bytes(self, data: bytes, size: int, path: Path) -> None:
+        if len(data) != size:
+            raise problem(f"{len(data)} bytes, not {size}", path)
+        self._padded(data)
+
+    def _chars(self, chars: xdr.CharArray, data: bytes, path: Path) -> None:
+        if chars.size is None:
+            check_length(len(data), chars.max_length, self.limit, path, "characters")
+            self.packer.pack_uint(len(data))
+        elif len(data) > chars.size:
+            raise problem(f"{len(data)} characters, at most {chars.size}", path)
+        self._padded(pack_chars(data, signed=chars.signed, size=chars.size or 0))
+
+    def _elements(self, element: xdr.Type, items: Sequence[Any], path: Path, depth: int) -> Walk:
+        concrete = resolve(self.types, element)
+        for index, item in enumerate(items):
+            if isinstance(concrete, xdr.Integer):  # numbers are faster without a walk
+                self._integer(concrete, item, (path, index))
+            elif isinstance(concrete, xdr.Float):
+                self._float(concrete.bits, item, (path, index))
+            else:
+                yield self.append_value(element, item, (path, index), depth)
+
+    def _optional(self, optional: xdr.Optional, value: object, path: Path, depth: int) -> Walk:
+        node = list_node(self.types, optional)
+        if node is not None:
+            yield self._list(node, _items(value, path), path, depth)
+            return
+        self.packer.pack_uint(value is not None)
+        if value is None:
+            return
+        if may_be_none(self.types, optional.element):
+            items = _items(value, path)
+            if len(items) != 1:
+                raise problem(f"{len(items)} elements around an optional's value, not 1", path)
+            value = items[0]
+        yield self.append_value(optional.element, value, path, depth)
+
+    def _list(self, node: xdr.Struct, nodes: Sequence[Any], path: Path, depth: int) -> Walk:
+        depth = self.depth_inside(node, path, depth)
+        for index, value in enumerate(nodes):
+            self.packer.pack_uint(1)
+            yield self._fields(node.fields[:-1], value, (path, index), depth)
+        self.packer.pack_uint(0)
+
+    def _fields(self, fields: tuple[xdr.Field, ...], value: object, path: Path, depth: int) -> Walk:
+        names = [field.name for field in fields]
+        members = _members(value, names, path)
+        for field in fields:
+            yield self.append_value(field.type, members[field.name], (path, field.name), depth)
+
+    def _union(self, union: xdr.Union, value: object, path: Path, depth: int) -> Walk:
+        name = union.discriminant.name
+        if not isinstance(value, Mapping) or name not in value:
+            raise mismatch(f"a dict with {name}", value, path)
+        discriminant = value[name]
+        yield self.append_value(union.discriminant.type, discriminant, (path, name), depth)
+        arm = select_arm(union, discriminant)
+        if arm is None:
+            raise problem(f"{discriminant} selects no arm of union {union.name}", (path, name))
+        if arm.field is None:
+            _members(value, [name], path)
+            return
+        key = arm_key(union, arm.field)
+        members = _members(value, [name, key], path)
+        yield self.append_value(arm.field.type, members[key], (path, key), depth)
+
+    def _external(self, external: xdr.External, value: object, path: Path) -> None:
+        data = _opaque(value, path)
+        try:
+            _, end = load_external(external).unpack(data, 0, len(data), self.limit)
+        except XdrError as error:
+            raise problem(error.detail, path, error.path) from None
+        if end != len(data):
+            raise problem(f"{describe_leftover(len(data) - end)} after the value", path)
+        self._padded(data)
+
+
+def _items(value: object, path: Path) -> Sequence[Any]:
+    if isinstance(value, list | tuple):
+        return value
+    raise mismatch("a list", value, path)
+
+
+def _members(value: object, names: Sequence[str], path: Path) -> Mapping[str, Any]:
+    if not isinstance(value, Mapping):
+        raise mismatch("a dict", value, path)
+    for name in names:
+        if name not in value:
+            raise problem("missing", (path, name))
+    for name in value:
+        if name not in names:
+            raise problem(
+                f"unknown field; expected one of: {', '.join(names) or 'nothing'}", (path, name)
+            )
+    return value
+
+
+def _opaque(value: object, path: Path) -> bytes:
+    if isinstance(value, bytes):
+        return value
+    raise mismatch("bytes", value, path)
+
+
+def _text_bytes(value: object, encoding: str, path: Path) -> bytes:
+    if isinstance(value, bytes):
+        return value
+    if not isinstance(value, str):
+        raise mismatch("a str", value, path)
+    try:
+        return value.encode(encoding, "surrogateescape")
+    except UnicodeEncodeError as error:
+        raise problem(unencodable(error, encoding), path) from None
