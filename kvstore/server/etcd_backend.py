@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import kv
 from kvstore.engine.cluster.peers.discovery import StartupError
-from kvstore.engine.etcd.client import EtcdClient
+from kvstore.engine.etcd.client import EtcdClient, PermissionDeniedError
 from kvstore.engine.etcd.engine import EtcdEngine
 from kvstore.engine.etcd.operations import EtcdOperations
 from kvstore.mvcc.command_results import RequestError, TxnDone
@@ -86,7 +86,7 @@ class EtcdBackend:
             try:
                 await engine.start()
             except RequestError as error:
-                if "permission denied" in error.message:
+                if isinstance(error, PermissionDeniedError):
                     keys = self._etcd.prefix.removesuffix("/")
                     raise StartupError(
                         f"etcd's user {self._etcd.user!r} may not use {keys}; grant it a role, and "
