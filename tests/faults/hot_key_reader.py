@@ -118,7 +118,7 @@ class LocalReader:
         reader, fallbacks = cache.reader, cache.fallbacks
         try:
             if age == NEWEST:
-                consistency: Consistency = self._random.choice(("lease", "linearizable"))
+                consistency: Consistency | None = self._random.choice(("lease", None))
                 item = self._store.get(key, consistency=consistency)
             else:  # for `get`, a maximum age of 0 means no limit
                 item = self._store.get(
