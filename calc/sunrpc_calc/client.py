@@ -19,16 +19,24 @@ def calculate(host: str, operation: str, a: int, b: int, **options: Any) -> int:
     `options` are those of a generated client, such as `auth`, `port` and `timeout`. Raises
     `NoResultError` for an overflow or a division by zero, and `RpcError` if the call fails.
     """
-    procedure, arguments = operation.upper(), calc.operands(a, b)
+    arguments = calc.operands(a, b)
     try:
         with calc.CALC_V2Client(host, **options) as client:
-            answer: calc.answer = getattr(client, procedure)(arguments)  # such as client.ADD
+            procedures = {
+                "add": client.ADD,
+                "subtract": client.SUBTRACT,
+                "multiply": client.MULTIPLY,
+                "divide": client.DIVIDE,
+            }
+            answer = procedures[operation](arguments)
     except (NotSentError, ProgramMismatchError):
-        # Version 2 is not registered or not supported. The call was not executed, so try version 1.
+        # The call was not executed, so try version 1. That also helps if version 2 is unreachable,
+        # because a server that has crashed leaves its entry in rpcbind.
         if operation == "divide":  # version 1 has no DIVIDE
             raise
-        with calc.CALC_V1Client(host, **options) as old_client:
-            return int(getattr(old_client, procedure)(arguments))
+        with calc.CALC_V1Client(host, **options) as old:
+            old_procedures = {"add": old.ADD, "subtract": old.SUBTRACT, "multiply": old.MULTIPLY}
+            return old_procedures[operation](arguments)
     match answer:
         case calc.answer_CALC_OK(value=value):
             return value

@@ -2,13 +2,17 @@
 
 import signal
 
-from rpcgen_py.cmdline import leave_process_1
+
+def _prepare_process() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    from rpcgen_py.cmdline import leave_process_1
+
+    leave_process_1()
 
 
 def server() -> int:
     """Run `calc-server`; return its exit code."""
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-    leave_process_1()
+    _prepare_process()
     from .server_command import main
 
     return main()
@@ -16,8 +20,7 @@ def server() -> int:
 
 def client() -> int:
     """Run `calc-client`; return its exit code."""
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-    leave_process_1()
+    _prepare_process()
     from .client_command import main
 
     return main()

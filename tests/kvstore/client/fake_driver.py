@@ -160,7 +160,7 @@ class FakeDriver:
         code, executed = ERROR_REPLIES[outcome]
         error = kv.kv_error(
             message=outcome,
-            reason=kv.KV_REASON_NONE,
+            reason=kv.KV_REASON_SESSION_FULL if outcome == "session_full" else kv.KV_REASON_NONE,
             lease=0,
             retry_after_ms=30 if outcome == "busy" else 0,
             leader_address="n1:1" if "leader" in outcome else "",
