@@ -32,7 +32,7 @@ def calculate(host: str, operation: str, a: int, b: int, **options: Any) -> int:
     except (NotSentError, ProgramMismatchError):
         # The call was not executed, so try version 1. That also helps if version 2 is unreachable,
         # because a server that has crashed leaves its entry in rpcbind.
-        if operation == "divide":  # version 1 has no DIVIDE
+        if operation not in {"add", "subtract", "multiply"}:  # all that version 1 has
             raise
         with calc.CALC_V1Client(host, **options) as old:
             old_procedures = {"add": old.ADD, "subtract": old.SUBTRACT, "multiply": old.MULTIPLY}

@@ -36,7 +36,7 @@ MISLEADING = (
 UNCHANGED = "nothing was changed"
 UNKNOWN = "the change may have happened, or may still happen: check before you retry"
 SEE_HEALTH = "for details, see kvctl health"
-LOG_IN = "add --user=NAME for an account, or --cluster-key-file=PATH as an operator"
+LOG_IN = "log in with --user=NAME or --auth=sys, or as an operator with --cluster-key-file"
 LOST_MAJORITY = [
     MemberView(node, f"host{node}:9001", voter=True, reachable=node == 1, match_index=0)
     for node in (1, 2, 3)

@@ -127,7 +127,7 @@ def test_policy_cannot_lock_out_operators(node: Kvd, tmp_path: Path) -> None:
     denied = kvctl("get", "k", server=node.server)
     assert (denied.returncode, denied.stdout) == (ExitCode.DENIED, b"")
     assert b"the cluster's policy does not let a caller without a name from" in denied.stderr
-    assert b"; add --user=NAME for an account, or --cluster-key-file=PATH" in denied.stderr
+    assert b"; log in with --user=NAME or --auth=sys, or as an operator" in denied.stderr
     put = kvctl(KEY, "put", "k", "v", server=node.server)
     assert put.stdout == b"OK (replicated to 1 node)\n"
     assert put.stderr == b"kvctl: the policy denies this to you; using the cluster key\n"
