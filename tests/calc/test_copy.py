@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import sunrpc_calc
+from tests.docs.pages import PROJECT, blocks, run
 from tests.network_namespaces import PrivateHost, first_line
 
 pytestmark = pytest.mark.slow
@@ -30,9 +31,14 @@ def python_m(copy: Path, module: str) -> list[str]:
     return ["env", f"PYTHONPATH={copy.parent}", sys.executable, "-m", f"{copy.name}.{module}"]
 
 
-def test_server_and_client_need_no_commands(copy: Path, host: PrivateHost) -> None:
-    for name in ("entry_points", "server_command", "client_command", "extras"):
-        (copy / f"{name}.py").unlink()
+def test_recipe_makes_a_service(tmp_path: Path, host: PrivateHost) -> None:
+    for name in ("calc", "interfaces"):
+        (tmp_path / name).symlink_to(PROJECT / name)
+    (recipe,) = blocks((PROJECT / "calc/README.md").read_text(), "sh")
+    result = run("sh", "-ec", recipe, cwd=tmp_path)
+    assert result.returncode == 0, result.stderr
+    copy = tmp_path / "mycalc"
+    assert "0x20000123" in (copy / "_generated/calc.py").read_text()
     server = host.start(*python_m(copy, "server"))
     assert first_line(server.stdout).startswith("Serving CALC_V1, CALC_V2 at tcp://localhost:")
     result = host.run(*python_m(copy, "client"), "localhost", "add", "5", "3")
