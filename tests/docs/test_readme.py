@@ -29,7 +29,8 @@ from tests.kvstore.cluster import TRANSCRIPT
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
 from tests.network_namespaces import PrivateHost, command, first_line
 
-CALCULATOR = (PROJECT / "calc/README.md").read_text()
+CALCULATOR = (PROJECT / "calc/README.md").read_text().partition("```sh")[0]
+"""The examples before the recipe for a copy, which tests/calc/test_copy.py runs."""
 
 
 @pytest.fixture
