@@ -138,6 +138,8 @@ def is_equal(field: tuple[str, str], leaf: Leaf) -> bool:
     if name != expected_name:
         return False
     if isinstance(value, float):
+        if text == f"{value:.15g}":  # the largest double is rounded to one that would overflow
+            return True
         return math.isclose(float(text), value, rel_tol=1e-5) or math.isnan(float(text) + value)
     return text == as_printed(value)
 
