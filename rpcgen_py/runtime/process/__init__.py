@@ -1,1 +1,1 @@
-"""What the runtime needs from its process: signals, cancellation, logs and reloaded files."""
+"""Process-wide support: stop signals, cleanup after cancellation, logs and reloaded files."""

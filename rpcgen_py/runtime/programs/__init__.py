@@ -1,1 +1,1 @@
-"""What a service consists of: programs, versions and procedures, handlers, and their context."""
+"""Programs, versions and procedures, and the base classes and context of their handlers."""

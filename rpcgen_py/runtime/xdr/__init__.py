@@ -1,1 +1,1 @@
-"""XDR (RFC 4506): what generated codecs call, and a codec for types known only at run time."""
+"""XDR (RFC 4506): primitives for generated codecs, and a codec for types known at run time."""

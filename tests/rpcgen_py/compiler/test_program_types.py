@@ -1,4 +1,4 @@
-"""What type checkers know about the procedures and the asyncio servers of a generated module."""
+"""The static types of a generated module's procedures and asyncio servers."""
 
 from __future__ import annotations
 
