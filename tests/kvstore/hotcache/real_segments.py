@@ -16,7 +16,8 @@ from kvstore.hotcache.writer import SegmentWriter
 from tests.kvstore.hotcache.in_memory_cache import RoundRobinEviction
 from tests.machine import require
 
-GEOMETRY = Geometry(buckets=8, ways=16, slot_bytes=512)
+GEOMETRY = Geometry(buckets=2, ways=64, slot_bytes=512)
+"""Holds any 64 keys without an eviction, even if the random hash puts them all in one bucket."""
 
 SEMAPHORES_PER_SEGMENT = 0 if no_semaphore_reason() else 1
 
