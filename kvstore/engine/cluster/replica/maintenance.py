@@ -10,6 +10,7 @@ feature level  ─────────────►                     fe
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -216,7 +217,8 @@ class Maintenance:
         if candidates and candidates[0].health < self._health:
             self._next_transfer_at = now + TRANSFER_NS
             log.warning("node %d is asked to lead instead of this node", candidates[0].id)
-            self._replica.transfer_leadership(candidates[0].id)
+            with suppress(RequestError):  # the node is stopping
+                self._replica.transfer_leadership(candidates[0].id)
 
     def _run_leader_tasks(self, now: int, state_machine: StateMachine) -> None:
         self._transfer_leadership(now)
