@@ -1,0 +1,138 @@
+"""Checks of what a node tells the caller of a write, against the logs of all nodes.
+
+A wrong report seldom shows in a history. A write that was reported as not executed, for example,
+is committed after all only with five voters and three elections in the right order (figure 8 of the
+Raft paper). So each report must be true when it is made, whatever may happen later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvstore._generated import command as commands
+from kvstore._generated import kv, raft
+from kvstore.engine.cluster.replica.proposals import ProposedChange
+from kvstore.engine.results import Commit
+from kvstore.mvcc.command_results import ErrorResult, RequestError
+
+if TYPE_CHECKING:
+    from tests.simulation.checker import Checker
+    from tests.simulation.nodes import NodeMember
+    from tests.simulation.store import Nodes
+
+
+class Position(NamedTuple):
+    """The identity of a log entry."""
+
+    log_index: int
+    term: int
+
+
+class OutcomeChecker:
+    """The checks of the responses to writes and membership changes, in one run."""
+
+    def __init__(self, world: Nodes, checker: Checker) -> None:
+        self._world = world
+        self._counts = world.counts
+        self._checker = checker
+        # Equal commands may be different requests, so a request is known by the `id` of its data.
+        # The values keep the data alive, or another object could get the same `id`.
+        self._entries: dict[int, tuple[bytes, Position]] = {}
+        self._rejected: dict[int, bytes] = {}
+        # The index of a membership change → the number of nodes that are a quorum after it
+        self._quorums = {0: world.scenario.nodes // 2 + 1}
+        # Session → the index at which it was opened. The most recently used session is the last.
+        self._sessions: dict[int, int] = {}
+        # The highest index at which an evicted session was opened.
+        self._newest_evicted = 0
+        # The indices of the entries whose session had been evicted, or may have been.
+        self._without_session: set[int] = set()
+        # (session, sequence number) → the index of the first entry for that change.
+        self._index_by_change: dict[tuple[int, int], int] = {}
+
+    # ------------------------------------------------------------------ the logs
+
+    def on_proposed(self, first: Position, proposals: Sequence[bytes]) -> None:
+        """Record the entries that a leader has appended, and check that none was rejected."""
+        for index, data in enumerate(proposals, first.log_index):
+            self._entries[id(data)] = data, Position(index, first.term)
+            if id(data) in self._rejected:
+                self._world.report_violation(f"entry {index} was reported as not executed before")
+
+    def on_conf_change(self, index: int, members: raft.conf_state) -> None:
+        """Record the members after a committed membership change."""
+        self._quorums[index] = max(len(members.voters), len(members.voters_outgoing)) // 2 + 1
+
+    def on_committed(self, origin: commands.command_origin, index: int) -> None:
+        """Record a change in a session. Evict sessions by the rules of the state machines."""
+        change_id, sessions = (origin.session, origin.sequence), self._sessions
+        self._counts["duplicate changes"] += change_id in self._index_by_change
+        self._index_by_change.setdefault(change_id, index)
+        opened = sessions.pop(origin.session, 0)
+        if opened or self._newest_evicted < origin.session_opened < index:
+            sessions[origin.session] = opened or origin.session_opened
+        else:
+            self._without_session.add(index)
+        if len(sessions) > self._world.scenario.max_sessions:
+            self._newest_evicted = max(self._newest_evicted, sessions.pop(next(iter(sessions))))
+            self._counts["sessions forgotten"] += 1
+
+    def has_session(self, session: int) -> bool:
+        """Return True if the state machines must still know a session."""
+        return session in self._sessions
+
+    # ------------------------------------------------------------------ responses
+
+    def check_response(
+        self, member: NodeMember, change: ProposedChange, result: Commit | RequestError
+    ) -> None:
+        """Check the response to a write, at the moment at which the node sends it."""
+        _, position = self._entries.get(id(change.data), (b"", None))
+        if not isinstance(result, Commit):
+            if result.executed == kv.KV_EXECUTED_NO:
+                self._counts["rejections checked"] += 1
+                self._rejected[id(change.data)] = change.data
+                if position is not None:
+                    self.check_never_committed(member, position)
+        elif not isinstance(result.result, ErrorResult):
+            origin = change.command.origin
+            if position is None:  # the node has answered a retry with the stored result
+                index = self._index_by_change[origin.session, origin.sequence]
+            else:
+                index = position.log_index
+            if index in self._without_session:
+                self._world.report_violation(f"the forgotten session of {origin} starts again")
+            self._check_copies(member, index, result.durable_nodes)
+
+    def check_never_committed(self, member: NodeMember, position: Position) -> None:
+        """Check that a committed entry rules out an entry: at its index, or of a later term."""
+        self._counts["entries reported as not executed"] += 1
+        index, term = position
+        last_index = min(index, self._checker.committed)
+        committed_term = self._checker.committed_term(last_index) or 0
+        if committed_term == term or (committed_term < term and last_index < index):
+            self._world.report_violation(
+                f"{member.id} reports entry {index} of term {term} as not executed, but no "
+                "committed entry rules it out"
+            )
+
+    def _check_copies(self, member: NodeMember, index: int, reported: int) -> None:
+        """Check that a reply counts no more copies than exist, and no fewer than a quorum."""
+        self._counts["counts of copies checked"] += 1
+        term = self._checker.committed_term(index)
+        logs = [node.log for node in self._world.nodes.values()]
+        actual = sum(log.first_index() > index or log.term(index) == term for log in logs)
+        if reported > actual:
+            self._world.report_violation(
+                f"{member.id} reports {reported} copies of entry {index}, but only {actual} nodes "
+                "have it on disk"
+            )
+        # A leader may commit an entry before it has applied the membership change before it.
+        quorums = sorted(self._quorums.items())
+        first = max(sum(changed_at < index for changed_at, _ in quorums) - 2, 0)
+        quorum = min(size for _, size in quorums[first:])
+        if reported < quorum:
+            self._world.report_violation(
+                f"{member.id} reports {reported} copies of entry {index}, but a quorum is {quorum}"
+            )
