@@ -15,26 +15,29 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-_TIMES: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600}
+_TIMES: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _COUNTS: Final = {"": 1, "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9}
 _SIZES: Final = {f"{unit}{suffix}": n for unit, n in _COUNTS.items() for suffix in ("", "B")} | {
     f"{unit}iB": 1 << 10 * power for power, unit in enumerate("KMG", 1)
 }
 """Bytes by unit. As usual, a kB has 1,000 bytes, and a KiB 1,024."""
 
+_MAX_SECONDS: Final = 9 * 10**9
+"""Python's `sleep` and locks overflow a little above this. It is also etcd's longest TTL."""
 
 _MAX_INTEGER: Final = 1 << 62
 """Larger numbers might not fit into a 64-bit field."""
 
 
 def seconds(text: str) -> float:
-    """Parse a duration of up to a day into seconds: `5`, `5s`, `200ms`, `1.5m` or `2h`."""
+    """Parse a duration into seconds: `5`, `5s`, `200ms`, `1.5m`, `2h` or `7d`."""
     duration = _parse_quantity(text, _TIMES)
-    if not 0 < duration <= 86400:
+    if not 0 < duration <= _MAX_SECONDS:
         raise ArgumentTypeError(
-            f"{text!r} is not a time above 0, up to 24h; write seconds, or 500ms, 30s, 5m or 2h"
+            f"{text!r} is not a time above 0, up to 285 years; write seconds, or 500ms, 30s, 5m, "
+            "2h or 7d"
         )
-    return duration
+    return float(duration)
 
 
 def seconds_or_zero(text: str) -> float:
@@ -100,8 +103,14 @@ def _parse_integer(text: str, units: dict[str, int], expected: str) -> int:
 
 def _parse_quantity(text: str, units: dict[str, int] | dict[str, float]) -> float:
     """Return the number times its unit. Invalid text gives NaN, which fails all range checks."""
-    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([A-Za-z]*)", text, re.ASCII)
-    return float(match[1]) * units.get(match[2], math.nan) if match else math.nan
+    match = re.fullmatch(r"([0-9]{1,30})(?:\.([0-9]{1,30}))?([A-Za-z]*)", text, re.ASCII)
+    if not match or match[3] not in units:
+        return math.nan
+    # Calculate with integers, because a float would round large numbers, and even 1.001k.
+    whole, decimals, unit = match.groups("")
+    number = int(whole + decimals) * units[unit]
+    divisor: int = 10 ** len(decimals)
+    return number / divisor if number % divisor else number // divisor
 
 
 def resolve_output(file: Path) -> Path | None:

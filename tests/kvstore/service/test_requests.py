@@ -121,7 +121,7 @@ def test_log_omits_keys_under_a_policy(caplog: pytest.LogCaptureFixture) -> None
 
 @pytest.mark.slow
 def test_put_that_waits_for_majority_is_logged(tmp_path: Path) -> None:
-    with Cluster(tmp_path, "--slow-request=200", "--log-format=json") as cluster:
+    with Cluster(tmp_path, "--slow-request=200ms", "--log-format=json") as cluster:
         leader = cluster.nodes[cluster.leader()]
         followers = [cluster.nodes[follower] for follower in cluster.followers()]
 
