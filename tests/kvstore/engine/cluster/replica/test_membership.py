@@ -152,6 +152,8 @@ def test_node_ids_are_not_reused() -> None:
     assert membership.add(0, "new:1").changes[0].node == 6
     with pytest.raises(NodeError, match="use 6"):
         membership.add(3, "new:1")
+    with pytest.raises(NodeError, match="too high"):  # it would use up all ids
+        membership.add(1 << 63, "new:1")
 
 
 @pytest.mark.parametrize("change", [add(), promote(2), remove(2)])
