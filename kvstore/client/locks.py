@@ -111,7 +111,8 @@ class Candidate:
             except KvError as error:
                 if self.keeper.remaining(runner.clock()):  # or else the renewal reports the cause
                     runner.report_outage(error)
-                yield Sleep(self.keeper.ttl / 10)  # as after a failed renewal
+                # Pause as after a failed renewal, but not for days: the lease may be revoked.
+                yield Sleep(min(self.keeper.ttl / 10, POLL_SECONDS))
 
     def _check_remaining(self, runner: CallRunner) -> float:
         now = runner.clock()
