@@ -10,6 +10,7 @@ from kvstore._generated import etcd_pb2 as pb
 from kvstore.engine.admin_snapshots import AdminSnapshots
 from kvstore.engine.errors import NodeError
 from kvstore.engine.etcd.client import HASH_KV, MEMBER_LIST, MOVE_LEADER, RANGE, SNAPSHOT, STATUS
+from kvstore.engine.etcd.key_space import to_signed
 from kvstore.mvcc.command_results import RequestError
 
 if TYPE_CHECKING:
@@ -98,7 +99,7 @@ class EtcdOperations:
         """Return the hash that all members in `--engine` agree on."""
         revisions = [state.header.revision for state in (await self._states(call)).values()]
         revision = call.arg.revision or max(revisions, default=0)
-        request, deadline = pb.HashKVRequest(revision=revision), call.wait_deadline
+        request, deadline = pb.HashKVRequest(revision=to_signed(revision)), call.wait_deadline
         endpoints = self._client.endpoints
         calls = (self._client.call(HASH_KV, request, deadline, at) for at in endpoints)
         hashes = {(reply.compact_revision, reply.hash) for reply in await asyncio.gather(*calls)}
