@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import Any
 
 SECTION = (
     (Path(__file__).parents[3] / "docs/operations/sizing.md")
@@ -18,18 +19,19 @@ ROWS = {
 }
 """The first two cells of each row: its name, and its limit."""
 
-_FACTORS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20}
+_FACTORS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20, " days": 86400}
 
 
-def numbers_in(text: str) -> tuple[int, ...]:
-    """Return the numbers in a text. Sizes are in bytes."""
-    return tuple(
-        int(float(digits.replace(",", "")) * _FACTORS[unit])
-        for digits, unit in re.findall(r"(\d+(?:,\d{3})*(?:\.\d+)?)( [KM]iB)?", text)
-    )
+def numbers_in(text: str) -> tuple[Any, ...]:
+    """Return the numbers in a text, as `int` if they are whole. Units are bytes and seconds."""
+    numbers = [
+        float(digits.replace(",", "")) * _FACTORS[unit]
+        for digits, unit in re.findall(r"(\d+(?:,\d{3})*(?:\.\d+)?)( [KM]iB| days)?", text)
+    ]
+    return tuple(int(number) if number.is_integer() else number for number in numbers)
 
 
-def documented(name: str) -> tuple[int, ...]:
+def documented(name: str) -> tuple[Any, ...]:
     """Return the numbers of the limit in the row `name`."""
     return numbers_in(ROWS.get(name) or ROWS[f"`{name}`"])
 

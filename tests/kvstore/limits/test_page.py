@@ -9,6 +9,7 @@ import pytest
 
 from kvstore._generated import kv
 from kvstore.api.http import http2, messages, quotas, requests
+from kvstore.client import validation
 from kvstore.config import MAX_WATCHES, NodeConfig
 from kvstore.engine.cluster.replica.options import ReplicaOptions
 from kvstore.limits import Limit
@@ -29,6 +30,8 @@ LIMITS: dict[str, tuple[object, ...]] = {
     "a request": ("test_request_size_is_limited", kv.KV_REQUEST_MAX),
     "a write": ("test_change_of_more_keys_is_rejected", kv.KV_CHANGE_KEYS_MAX),
     "a lease": ("test_keys_of_a_lease_are_limited", command_results.LEASE_KEYS_MAX),
+    "a TTL": ("test_value_is_kept_or_refused", 0.001, command_results.LEASE_TTL_MAX_MS / 1000),
+    "a maximum age": ("test_value_is_kept_or_refused", 0.001, validation.MAX_AGE),
     "calls_per_connection": (
         "test_calls_of_a_connection_wait",
         rpc_server.MAX_CALLS_PER_CONNECTION,
