@@ -33,6 +33,7 @@ from tests.kvstore.cluster import (
     tls_flags,
     within,
 )
+from tests.kvstore.node_log import client_commands
 from tests.kvstore.server.other_user import operator_calls
 from tests.kvstore.service.calls import Calls, arguments, header
 from tests.machine import NOBODY
@@ -134,7 +135,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Kvd, int
 def test_stranger_cannot_use_keys_or_the_log(guarded: tuple[Kvd, int, int]) -> None:
     node, port, lease = guarded
     index = node.status_reply().header.applied_index
-    assert index
+    assert client_commands(node.directory, 1)  # those of the fixture
     with stranger(), connect(f"tcp://{node.server}", auth=AuthSys(uid=0, gid=0)) as connection:
         client = Calls(kv.KV_V1, connection)
         for procedure in kv.KV_V1.procedures[1:]:
@@ -143,7 +144,7 @@ def test_stranger_cannot_use_keys_or_the_log(guarded: tuple[Kvd, int, int]) -> N
         for path in ("kv/range", "kv/put", "kv/deleterange"):
             assert "user name is empty" in str(post(port, path, encode({"key": b"secret"})))
         assert post(port, "lease/revoke", encode({"ID": lease})).status != 200
-    assert node.status_reply().header.applied_index == index
+    assert client_commands(node.directory, index) == []
     assert_no_operator_rights(node.server)
 
 
