@@ -29,6 +29,7 @@ enum { HITS, MISSES, FALLBACKS };
 enum { HEADER_BYTES = 4096, LANE_COUNT = 60, TEXT_BYTES = KV_TEXT_MAX + 512 };
 
 static const int64_t MILLISECOND = 1000000, SECOND = 1000000000; /* all times are nanoseconds */
+static const int64_t MIN_RESTORE_TIME = 300000000;               /* restoring etcd takes longer */
 static const char OTHER_CLUSTER[] = "it is not a member of our cluster";
 static const char NOT_HERE[] = "its segment is not in this /dev/shm; list this host's node, and "
                                "start containers with --ipc=host";
@@ -43,6 +44,7 @@ struct segment {
     size_t slot_count, data_bytes, stats_bytes;
     word *copy;              /* of the slot that was read last */
     const word *copied_slot; /* NULL unless the copy is intact */
+    bool uses_etcd;
 };
 
 struct server {
@@ -57,7 +59,7 @@ struct server {
 struct kv_cache {
     struct segment segment;
     uint64_t cluster_id, min_revision;
-    int64_t timeout;
+    int64_t timeout, required_at; /* when a revision was last required */
     uint8_t name[1 + KV_NAME_MAX + KV_KEY_MAX]; /* the namespace's length, the namespace, the key */
     size_t name_size;
     kv_get_reply reply;
@@ -238,7 +240,7 @@ static const char *open_segment(kv_cache *cache, const kv_status_reply *reply)
     if (strncmp(name, "/sunrpc-kv-", 11) != 0 || strchr(name + 1, '/') != NULL)
         return "it shares no hot keys; check kvd --cache-size";
 
-    struct segment segment = {0};
+    struct segment segment = {.uses_etcd = *property(reply, "engine") != '\0'};
     char *path = segment.path;
     int flags = O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK; /* a FIFO of this name must not block us */
     snprintf(path, sizeof segment.path, "/dev/shm%s", name);
@@ -376,6 +378,9 @@ static const char *read_segment(kv_cache *cache, unsigned max_age_ms, kv_cache_r
     int64_t known_at = load_time(segment, KNOWN_AT);
     if (known_at == 0 || known_at < time - max_age_ms * MILLISECOND)
         return "the segment is older than the maximum age";
+    /* A restored etcd reuses revisions, so that of an older segment proves nothing. */
+    if (segment->uses_etcd && known_at < cache->required_at - MIN_RESTORE_TIME)
+        return "the segment is older than the write with the required revision";
     if (load(segment->data + GATE) != segment->header[EPOCH] || load(slot + SLOT_VERSION) != version)
         return changed;
 
@@ -796,6 +801,7 @@ int kv_cache_get(kv_cache *cache, const char *key, size_t key_size, unsigned max
 
 void kv_cache_require_revision(kv_cache *cache, uint64_t revision)
 {
+    cache->required_at = now();
     if (revision > cache->min_revision)
         cache->min_revision = revision;
 }

@@ -62,8 +62,8 @@ int kv_cache_get(kv_cache *cache, const char *key, size_t key_size, unsigned max
                  kv_cache_result *result);
 
 /*
- * Make all later gets reflect the write with this `commit.revision`. Without this call, your own
- * writes can take up to `max_age_ms` to appear, like anyone else's.
+ * Make all later gets reflect the write with this `commit.revision`. Call it once, right after the
+ * write. Otherwise your own writes can take up to `max_age_ms` to appear, like anyone else's.
  */
 void kv_cache_require_revision(kv_cache *cache, uint64_t revision);
 

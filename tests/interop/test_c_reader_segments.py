@@ -85,6 +85,20 @@ def test_miss_passes_the_bounds_to_the_node(node: FakeNode, reader: CReader, rea
     assert header.cluster_id == node.server.header.cluster_id
 
 
+@pytest.mark.parametrize(
+    ("engine", "age_ms", "is_hit"), [("", 1000, True), ("etcd", 1000, False), ("etcd", 100, True)]
+)
+def test_revision_of_etcd_counts_only_in_recent_segment(
+    node: FakeNode, reader: CReader, engine: str, age_ms: int, is_hit: bool
+) -> None:
+    node.announce(engine=engine)
+    start_time = boot_clock()
+    reader.run("require", 7)
+    known_at = (boot_clock() if is_hit else start_time) - age_ms * 1_000_000
+    node.writer.published.set_known_current_at(known_at)
+    assert reader.get(b"k").is_hit == is_hit
+
+
 def test_age_of_zero_is_linearizable(node: FakeNode, reader: CReader) -> None:
     assert reader.get(b"k").is_hit
     assert reader.get(b"k", 0).value == FROM_NODE
