@@ -20,7 +20,8 @@ import kvstore
 
 def do_job(job: kvstore.Item) -> None:
     """Print the job. Put your own work here."""
-    print(f"{job.key.decode()}: {job.text}", flush=True)
+    line = job.key + b": " + job.value
+    print(line.decode(errors="backslashreplace"), flush=True)
 
 
 def work(store: kvstore.Store) -> None:

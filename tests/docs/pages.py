@@ -26,6 +26,9 @@ TIMEOUT = 300.0
 AWAITED_SERVER = re.compile(r"^(.*) & +# wait for its output$", re.MULTILINE)
 """A command after which the page tells the reader to wait, so a test may wait too."""
 
+AWKWARD_KEYS = (b"~ann", b"\xff\0 '", b"x" * (8192 - len("jobs/")))
+"""Legal keys, even below `jobs/`, that are no lock names, not text, or as long as possible."""
+
 
 def page(name: str) -> str:
     """Return the text of a page in docs/ or one of its folders."""

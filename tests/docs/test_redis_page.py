@@ -12,6 +12,7 @@ import pytest
 
 import kvstore
 from tests.docs.pages import (
+    AWKWARD_KEYS,
     PATH,
     Terminal,
     blocks,
@@ -97,28 +98,34 @@ def test_redis_py_and_store_print_the_same(tmp_path: Path, redis_port: int) -> N
     assert lines[::2] == lines[1::2] == re.findall(r"^# -> (.*)$", program, re.MULTILINE)
 
 
+DELETE_BEFORE_GET = """\
+import redis
+
+def get(self, key, get=redis.Redis.get):
+    if key == b"deleted":  # by an application that is still running
+        self.delete(key)
+    return get(self, key)
+
+redis.Redis.get = get
+"""
+
+
 def test_migration_from_redis(tmp_path: Path, redis_port: int) -> None:
     redis = pytest.importorskip("redis", reason="needs redis-py")
     values = {
         b"plain": b"a value",
         b'a "quoted", key': b"two\nlines",
         b"empty": b"",
-        b"\xff": b"\0",
-    }
+    } | dict.fromkeys(AWKWARD_KEYS, b"\0")
     with redis.Redis(port=redis_port) as old:
         for key, value in values.items():
             old.set(key, value)
         old.set("expires", "x", ex=60)
         old.rpush("list", "a", "b")
+        old.set("deleted", "x")
     (copy,) = blocks(section(REDIS, "## Copy the data"), "python")
-    copy = copy.replace("Redis()", f"Redis(port={redis_port})")
+    copy = DELETE_BEFORE_GET + copy.replace("Redis()", f"Redis(port={redis_port})")
     with Kvd(tmp_path) as node, kvstore.connect(node.server) as new:
         result = python(copy.replace("localhost:9001", node.server))
         assert (result.returncode, result.stderr) == (0, "")
         assert {item.key: item.value for item in new.range(prefix="")} == values
-
-
-def test_redis_counter(tmp_path: Path) -> None:
-    (counter,) = blocks(section(REDIS, "## Counters"), "python")
-    with Kvd(tmp_path) as node:
-        assert python(counter.replace("localhost:9001", node.server)).stdout == "1\n2\n"

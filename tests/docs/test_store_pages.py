@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from kvstore.hotcache.node_segment import sweep
-from kvstore.testing import start_node
 from tests.docs.pages import (
     PATH,
     PROJECT,
@@ -188,25 +187,6 @@ def test_demo_with_etcd_cleans_up(etcd: EtcdCluster, tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-# ---------------------------------------------------------------------- a nightly job
-
-
-def test_nightly_job_is_retried_only_after_failure(user: dict[str, str]) -> None:
-    text = section(page("client"), "### Cron jobs on several hosts")
-    home = Path(user["HOME"])
-    (script,) = blocks(text, "sh")
-    (home / "nightly.sh").write_text(script)
-    report = '#!/bin/sh\necho report | tee -a reports; [ "$(wc -l < reports)" = 2 ]'
-    (home / "report.sh").write_text(report)  # fails on its first run
-    (command,) = re.findall(r"(kvctl lock .*)", "".join(blocks(text, "text")))
-    (chmod,) = re.findall(r"`(chmod .*?)`", text)
-    hosts = " & ".join([command] * 3)
-    with start_node() as address:
-        variables = user | {"KVCTL_SERVER": address}
-        result = run("sh", "-c", f"{chmod}; {hosts} & wait", env=variables, cwd=home)
-    assert (result.stdout, result.stderr) == ("report\n" * 2, "")
-
-
 # ---------------------------------------------------------------------- web servers
 
 FLASK_APP, FASTAPI_APP, CELERY_APP, FASTAPI_TEST = blocks(page("web-servers"), "python")
@@ -228,8 +208,8 @@ import multiprocessing
 from tasks import send_report
 
 def test_task_runs_in_forked_worker(kvstore_client):
-    send_report("alice")
-    worker = multiprocessing.get_context("fork").Process(target=send_report, args=("bob",))
+    send_report(1)
+    worker = multiprocessing.get_context("fork").Process(target=send_report, args=(2,))
     worker.start()
     worker.join()
     assert kvstore_client.count(prefix="sent/") == 2

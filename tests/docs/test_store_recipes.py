@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
 import kvstore
-from tests.docs.pages import PATH, blocks, expected_output, page, run, section, typed_commands
-from tests.kvstore.cluster import ENVIRONMENT, Kvd
+from tests.docs.pages import (
+    AWKWARD_KEYS,
+    PATH,
+    blocks,
+    expected_output,
+    page,
+    run,
+    section,
+    typed_commands,
+)
+from tests.kvstore.cluster import ENVIRONMENT, Kvd, started, within
+from tests.network_namespaces import first_line
 
 needs_jq = pytest.mark.skipif(not shutil.which("jq"), reason="needs jq")
 
@@ -110,3 +122,63 @@ def test_failed_kvctl_stops_command(tmp_path: Path) -> None:
     result = run_script(EXPORT_SCRIPT, tmp_path, "localhost:1", "touch", "ran", timeout=1)
     assert result.returncode == 3
     assert list(tmp_path.iterdir()) == []
+
+
+@needs_jq
+def test_deleting_by_pattern(node: Kvd, tmp_path: Path) -> None:
+    (script,) = blocks(section(page("kvctl"), "### Deleting many keys"), "sh")
+    matching = [b"user:" + key[:8000] + b":tmp" for key in (*AWKWARD_KEYS, b"a\nvictim")]
+    others = [b"user:\xff", b"user:b:tmp\n", b"victim:tmp"]
+    with kvstore.connect(node.server, timeout=60) as store:
+        for key in matching + others:
+            store.put(key, "x")
+        assert run_script(script, tmp_path, node.server).stderr == ""
+        assert [key for key in matching + others if store.get(key)] == others
+
+
+# ---------------------------------------------------------------------- cron
+
+CRON = section(page("client"), "### Cron jobs on several hosts")
+
+DATE = f'#!/bin/sh\nexec {shutil.which("date")} -d "$(cat now)" "$@"\n'
+
+REPORT = '#!/bin/sh\necho started; read -r code; exit "$code"\n'
+
+
+def test_cron_job_runs_once_for_each_date(node: Kvd, tmp_path: Path) -> None:
+    (script,), (crontab,) = blocks(CRON, "sh"), blocks(CRON, "text")
+    command = crontab.splitlines()[-1].split(maxsplit=5)[5]
+    assert "%" not in command.replace(r"\%", "")  # cron would end the command there
+    for name, text in {"nightly.sh": script, "report.sh": REPORT, "date": DATE}.items():
+        (tmp_path / name).write_text(text)
+    (chmod,) = re.findall(r"`(chmod .*?)`", CRON)
+    run("sh", "-c", f"{chmod} date", cwd=tmp_path)
+    environment = ENVIRONMENT | {"PATH": f"{tmp_path}:{PATH}", "KVCTL_SERVER": node.server}
+    with ExitStack() as stack, kvstore.connect(node.server, timeout=60) as store:
+
+        def cron(now: str, zone: str = "UTC") -> subprocess.Popen[str]:
+            (tmp_path / "now").write_text(now)
+            options = {"cwd": tmp_path, "env": environment | {"TZ": zone, "KVCTL_TIMEOUT": "60"}}
+            words = "sh", "-c", "exec " + command.replace(r"\%", "%")
+            return stack.enter_context(started(*words, stdin=subprocess.PIPE, **options))
+
+        hosts: list[subprocess.Popen[str]] = []
+        for count in (1, 2, 3):
+            hosts.append(cron("2027-01-04 03:00 +0900", "JST-9"))
+            assert within(60, lambda: store.count(prefix="__lock/nightly~") == count)  # noqa: B023
+        killed, successor, waiting = hosts
+        assert first_line(killed.stdout) == "started"
+        (tmp_path / "now").write_text("2027-01-05 01:00 +0900")  # the report runs past midnight
+        lease = store.election("nightly").leader().lease
+        killed.kill()
+        with suppress(kvstore.errors.LeaseNotFoundError):
+            store.lease_revoke(lease)  # instead of waiting until it expires
+        assert successor.communicate("0\n") == ("started\n", "")
+        assert waiting.communicate("0\n") == ("", "")
+        # In this time zone, the same night has another date in UTC.
+        assert cron("2027-01-04 03:00 -1100", "SST11").communicate("0\n") == ("", "")
+        for code in (1, 0):  # the next night's report runs until it succeeds
+            host = cron("2027-01-05 03:00")
+            assert (host.communicate(f"{code}\n"), host.returncode) == (("started\n", ""), code)
+        # No record expires, so the length of the period doesn't matter.
+        assert [item.lease for item in store.range(prefix="nightly/")] == [0, 0]

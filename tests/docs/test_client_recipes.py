@@ -1,0 +1,226 @@
+"""The Python recipes of the store's pages as printed, with competing processes and kills.
+
+A killed process's lease is revoked, so that no test has to wait until it expires.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+
+import pytest
+
+import kvstore
+from tests.docs.pages import AWKWARD_KEYS, blocks, page, section
+from tests.fork_server import FORKED_PYTHON
+from tests.kvstore.cluster import Kvd, started, within
+from tests.network_namespaces import first_line
+
+TIMEOUT = 60.0
+
+Process = subprocess.Popen[str]
+Start = Callable[..., Process]
+
+PAUSING_PRINT = """\
+import builtins
+
+def print(*values):
+    builtins.print(*values, flush=True)
+    input()
+"""
+"""Makes a program wait for `resume` after each line of its output."""
+
+
+def recipe(heading: str, name: str = "client") -> str:
+    (program,) = blocks(section(page(name), heading), "python")
+    return program
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kvd]:
+    with Kvd(tmp_path_factory.mktemp("node")).launched() as kvd:
+        kvd.wait_until_ready()
+        yield kvd
+
+
+@pytest.fixture
+def store(node: Kvd) -> Iterator[kvstore.Store]:
+    with kvstore.connect(node.server, timeout=TIMEOUT) as store:
+        yield store
+        for lease in list(store.leases()):
+            store.lease_revoke(lease.lease)
+        store.delete(all=True)
+
+
+@pytest.fixture
+def start(node: Kvd, store: kvstore.Store) -> Iterator[Start]:
+    """Yield a function that starts a program. It is killed before the store is emptied."""
+    with ExitStack() as stack:
+
+        def start(program: str) -> Process:
+            program = program.replace('"localhost:9001"', f"{node.server!r}, timeout={TIMEOUT}")
+            words = FORKED_PYTHON, "-c", program
+            return stack.enter_context(started(*words, stdin=subprocess.PIPE))
+
+        yield start
+
+
+def resume(process: Process, line: str = "") -> None:
+    print(line, file=process.stdin, flush=True)
+
+
+def kill(process: Process, store: kvstore.Store, item: kvstore.Item | None) -> None:
+    """Kill a process, and end the lease of its key."""
+    process.kill()
+    process.wait()
+    assert item is not None
+    store.lease_revoke(item.lease)
+
+
+def test_work_queue_loses_no_job(store: kvstore.Store, start: Start) -> None:
+    program = PAUSING_PRINT + recipe("### Work queues").partition("\nwith kvstore")[0]
+    program += '\nwith kvstore.connect("localhost:9001") as store: work(store, print)'
+    store.put("jobs/user-17", "first")
+    killed = start(program)
+    assert first_line(killed.stdout) == "first"
+    (lock,) = store.range(prefix="__lock/")
+    for number, key in enumerate(AWKWARD_KEYS):
+        store.put(b"jobs/" + key, str(number))
+    survivor, done = start(program), []
+    for _ in AWKWARD_KEYS:
+        done.append(first_line(survivor.stdout))
+        resume(survivor)
+    assert sorted(done) == ["0", "1", "2"]  # but not the job that is being done
+    kill(killed, store, lock)
+    assert first_line(survivor.stdout) == "first"
+    store.put("jobs/user-17", "second")
+    assert survivor.communicate("\n\n") == ("second\n", "")
+    assert store.count(prefix="jobs/") == 0
+
+
+@pytest.mark.parametrize(
+    ("heading", "name"), [("### Mutual exclusion", "report"), ("### Leader election", "scheduler")]
+)
+def test_second_process_takes_over(
+    store: kvstore.Store, start: Start, heading: str, name: str
+) -> None:
+    program = PAUSING_PRINT + recipe(heading).replace("wait=5", f"wait={TIMEOUT}")
+    first = start(program)
+    line = first_line(first.stdout)
+    second = start(program.replace(f'print("{line}")', 'print(store.get("turn").text)'))
+    store.put("turn", "too early")
+    assert within(TIMEOUT, lambda: store.count(prefix=f"__lock/{name}~") == 2)
+    store.put("turn", "after the kill")
+    kill(first, store, store.election(name).leader())
+    assert second.communicate("\n") == ("after the kill\n", "")
+
+
+def test_deposed_leader_campaigns_again(store: kvstore.Store, start: Start) -> None:
+    program = re.sub(r"print\(.*", "time.sleep(0.01)", recipe("### Leader election"))
+    start("import time\n" + re.sub(r" +break.*", "", program))  # as the page says
+    leaders = store.election("scheduler").observe()
+    store.lease_revoke(next(leaders).lease)
+    assert next(leaders).text == "host-a"
+
+
+def test_registration_lasts_as_long_as_its_process(store: kvstore.Store, start: Start) -> None:
+    program = PAUSING_PRINT + recipe("### Service registration")
+    keys = [b"services/web/" + key[:8000] for key in AWKWARD_KEYS]
+    processes = [start(program.replace('"services/web/host-a"', repr(key))) for key in keys]
+    for process in processes:
+        assert "10.0.0.7:80" in first_line(process.stdout)
+    kill(processes[0], store, within(TIMEOUT, lambda: store.get(keys[0])))
+    for key in keys[1:]:
+        item = within(TIMEOUT, lambda key=key: store.get(key))
+        assert store.lease_ttl(item.lease).granted_ttl == 5
+        store.delete(key)
+        assert within(TIMEOUT, lambda key=key: store.get(key))  # the client recreates it
+    assert store.get(keys[0]) is None
+
+
+def run_until_killed(start: Start, program: str) -> list[str]:
+    """Repeat the body of a recipe's block in two processes, and kill both. Return their lines."""
+    program = re.sub(r"^with .*", r"\g<0>\n  while True:", program, flags=re.MULTILINE)
+    program = PAUSING_PRINT.replace("    input()\n", "") + program
+    processes = [start(program) for _ in range(2)]
+    lines = [first_line(process.stdout) for _ in range(20) for process in processes]
+    for process in processes:
+        process.kill()
+        lines += process.stdout.read().splitlines()
+    assert len(set(lines)) == len(lines)  # no two updates began with the same values
+    return lines
+
+
+@pytest.mark.parametrize("where", [("### Counters", "client"), ("## Counters", "redis")])
+def test_counter_loses_no_increment(
+    store: kvstore.Store, start: Start, where: tuple[str, str]
+) -> None:
+    key = b"".join(AWKWARD_KEYS)[:8192]
+    lines = run_until_killed(start, recipe(*where).replace('"visits"', repr(key)))
+    assert 0 <= int(store.get(key).value) - len(lines) <= 2  # each may die before it prints
+
+
+def test_transfer_is_atomic(store: kvstore.Store, start: Start) -> None:
+    source, target = AWKWARD_KEYS[1:]
+    store.put(source, "10")
+    store.put(target, "0")
+    program = re.sub(r".*store\.put.*\n", "", recipe("### Multi-key updates"))
+    keys = f"[{source!r}, {target!r}]"
+    lines = run_until_killed(start, program.replace('["accounts/a", "accounts/b"]', keys))
+    balances = [int(item.value) for item in store.range(prefix="")]
+    assert sum(balances) == 10
+    assert 0 <= max(balances) // 3 - len(lines) <= 2
+
+
+def test_live_configuration_outlasts_its_node(
+    node: Kvd, store: kvstore.Store, start: Start
+) -> None:
+    program = re.sub(r" +break.*", "", recipe("### Live configuration"))  # as the page says
+    follower = start(PAUSING_PRINT + program)
+    config = {b"settings/colour": "red"}
+    assert first_line(follower.stdout) == str(config)
+    node.kill()
+    node.start()
+    txn = store.txn()
+    txn.then.delete(config.popitem()[0])
+    for key in AWKWARD_KEYS:
+        config[b"settings/" + key[:8000]] = "x"
+        txn.then.put(b"settings/" + key[:8000], "x")
+    txn.commit()
+    resume(follower)
+    assert ast.literal_eval(first_line(follower.stdout)) == config
+
+
+WEB_WORKER = """
+if os.fork():  # as gunicorn --preload does
+    os.wait()
+while True:
+    input()
+    print(flags["new-design"], flags["payments"], flush=True)
+"""
+
+
+def test_feature_flags_outlast_their_node(node: Kvd, store: kvstore.Store, start: Start) -> None:
+    store.put("flags/new-design", "on")
+    store.put("flags/payments", b"\xff")
+    # Without a node, each get fails only when its timeout ends.
+    program = recipe("### Feature flags").replace("max_age=max_age", "max_age=max_age, timeout=0.3")
+    worker = start(program.replace('print(flags["payments"])', WEB_WORKER))
+
+    def request() -> str:
+        resume(worker)
+        return first_line(worker.stdout)
+
+    assert within(TIMEOUT, lambda: request() == "True False")
+    store.put("flags/payments", "on")
+    assert within(TIMEOUT, lambda: request() == "True True")
+    node.stop()
+    try:
+        assert not within(1.5, lambda: request() != "True True")
+    finally:
+        node.start()
+    store.delete("flags/payments")
+    assert within(TIMEOUT, lambda: request() == "True False")
