@@ -56,7 +56,7 @@ class Supervisor:
 
     A signal such as SIGTERM stops both. If the command is still running `grace` seconds after the
     signal, it gets SIGKILL. If the supervisor itself is killed, the kernel sends SIGTERM to the
-    command. The command cannot read from a terminal.
+    command. The command cannot read from a terminal, but Ctrl-Z suspends it too.
 
     As PID 1 in a container, the supervisor also reaps orphaned processes.
     """
@@ -82,12 +82,13 @@ class Supervisor:
             loop.add_signal_handler(number, self._send_signal, number)
         for number in _STOP_SIGNALS:
             loop.add_signal_handler(number, self._stop, number)
+        loop.add_signal_handler(signal.SIGTSTP, self._suspend)
         if os.getpid() == 1:
             loop.add_signal_handler(signal.SIGCHLD, self._reap)
         try:
             return await self._restart_until_done()
         finally:
-            for number in (*_FORWARDED_SIGNALS, *_STOP_SIGNALS, signal.SIGCHLD):
+            for number in (*_FORWARDED_SIGNALS, *_STOP_SIGNALS, signal.SIGTSTP, signal.SIGCHLD):
                 loop.remove_signal_handler(number)
 
     async def _restart_until_done(self) -> int:
@@ -162,6 +163,14 @@ class Supervisor:
         """Forward a signal, and stop the supervisor, too. A second signal kills the command."""
         self._send_signal(signal.SIGKILL if self._stopped.is_set() else number)
         self._stopped.set()
+
+    def _suspend(self) -> None:
+        """Suspend the command along with the supervisor, and resume it after `fg` or `bg`."""
+        self._send_signal(signal.SIGTSTP)
+        signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTSTP)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTSTP, self._suspend)
+        self._send_signal(signal.SIGCONT)
 
     def _send_signal(self, number: int) -> None:
         if self._group is not None:
