@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final
 
+from rpcgen_py.cmdline import replace_atomically
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
@@ -20,12 +22,9 @@ NO_RPCBIND_MARKER: Final = "no-rpcbind"
 
 def write_ports(directory: Path, ports: Mapping[int, int]) -> None:
     """Write the port of each node, by id. Raises `OSError`."""
-    draft = directory / f".{CLUSTER_FILE}.new"
-    draft.unlink(missing_ok=True)
-    with draft.open("x", encoding="utf-8") as file:  # never follows a link
-        file.write(json.dumps(_content(ports), indent=2) + "\n")
-    draft.chmod(0o644)  # whatever the umask, others must not redirect clients
-    draft.replace(directory / CLUSTER_FILE)
+    # Whatever the umask, others must not be able to redirect clients.
+    with replace_atomically(directory / CLUSTER_FILE, 0o644) as file:
+        file.write(json.dumps(_content(ports), indent=2).encode() + b"\n")
 
 
 def read_ports(directory: Path) -> dict[int, int]:

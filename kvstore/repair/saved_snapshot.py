@@ -9,7 +9,6 @@ import hashlib
 import hmac
 import os
 import re
-import secrets
 from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import InvalidRequestError
 from kvstore.storage.vfs import OsVfs
-from rpcgen_py.cmdline import resolve_output
+from rpcgen_py.cmdline import replace_atomically, resolve_output
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -146,7 +145,8 @@ def check_replaceable(path: Path, kind: str, is_kind: Callable[[bytes], bool]) -
 def replace_file(path: Path) -> Iterator[BinaryIO]:
     """Yield a file that replaces `path` at the end of the block.
 
-    Only its owner can read it. After an exception, `path` is left unchanged. Raises `OSError`.
+    It keeps the old file's permissions, and otherwise only its owner can read it. After an
+    exception, `path` is left unchanged. Raises `OSError`.
 
     If `path` is a symbolic link, its target is replaced. A device, a pipe or a file that is already
     open, such as /dev/stdout, is written directly.
@@ -156,15 +156,8 @@ def replace_file(path: Path) -> Iterator[BinaryIO]:
         with path.open("wb") if descriptor is None else os.fdopen(os.dup(descriptor), "wb") as file:
             yield file
         return
-    draft = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
-    try:
-        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
-        draft.replace(target)
-    except BaseException:
-        draft.unlink(missing_ok=True)
-        raise
+    with replace_atomically(target, 0o600) as file:
+        yield file
+        file.flush()
+        os.fsync(file.fileno())
     OsVfs().sync_directory(target.parent)

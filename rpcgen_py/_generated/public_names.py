@@ -161,6 +161,7 @@ PUBLIC_NAMES = {
     },
     "rpcgen_py.cmdline": {
         "CommandGroup": "rpcgen_py.cmdline.command_group",
+        "FileAccess": "rpcgen_py.cmdline.file_access",
         "KEY_FILE": "rpcgen_py.runtime.auth.dh",
         "OneLineErrorParser": "rpcgen_py.cmdline.argument_parser",
         "OptionGroup": "rpcgen_py.cmdline.argument_parser",
@@ -184,7 +185,9 @@ PUBLIC_NAMES = {
         "install_command": "rpcgen_py.requirements",
         "leave_process_1": "rpcgen_py.cmdline.init_process",
         "path": "rpcgen_py.cmdline.argument_types",
+        "print_status": "rpcgen_py.runtime.process.server_output",
         "progress": "rpcgen_py.cmdline.progress_line",
+        "replace_atomically": "rpcgen_py.cmdline.file_access",
         "report_output_error": "rpcgen_py.cmdline.command_group",
         "resolve_output": "rpcgen_py.cmdline.argument_types",
         "seconds": "rpcgen_py.cmdline.argument_types",

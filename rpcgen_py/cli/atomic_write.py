@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
-import tempfile
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.cmdline import resolve_output
+from rpcgen_py.cmdline import replace_atomically, resolve_output
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from pathlib import Path
 
 
 _HEAD_SIZE: Final = 64 << 10
@@ -38,22 +34,6 @@ def atomic_write(path: Path, content: bytes) -> None:
     if (target := resolve_output(path)) is None:
         path.write_bytes(content)
         return
-    with temporary_file(target, content) as temporary:
-        temporary.replace(target)
-
-
-@contextlib.contextmanager
-def temporary_file(path: Path, content: bytes) -> Iterator[Path]:
-    """Write a temporary file next to `path`, and delete it at the end unless it was renamed."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    temporary = Path(name)
-    try:
-        with os.fdopen(handle, "wb") as stream:
-            stream.write(content)
-        umask = os.umask(0o077)  # the umask can only be read by setting it
-        os.umask(umask)
-        temporary.chmod(0o666 & ~umask)  # mkstemp creates files that only the user can read
-        yield temporary
-    finally:
-        temporary.unlink(missing_ok=True)
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with replace_atomically(target) as file:
+        file.write(content)

@@ -1,1 +1,1 @@
-"""Process-wide support: stop signals, cleanup after cancellation, logs and reloaded files."""
+"""Process-wide support: stop signals, cleanup after cancellation, output and reloaded files."""

@@ -1,0 +1,39 @@
+"""The mode, owner and ACL of files, read and set without the code under test."""
+
+import errno
+import os
+import stat
+import struct
+from pathlib import Path
+
+import pytest
+
+from tests.machine import NOBODY, has
+
+ACL = "system.posix_acl_access"
+DEFAULT_ACL = "system.posix_acl_default"
+
+
+def grant_read(path: Path, user: int, attribute: str = ACL) -> None:
+    """Let only the owner and `user` read a file, as `setfacl` does. Its mode then shows as 640."""
+    entries = [(0x01, 6, -1), (0x02, 4, user), (0x04, 0, -1), (0x10, 4, -1), (0x20, 0, -1)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    try:
+        os.setxattr(path, attribute, acl)
+    except OSError as error:
+        if error.errno in {errno.ENOTSUP, errno.EINVAL}:
+            pytest.skip("needs a file system with ACLs")
+        raise
+
+
+def restrict(path: Path) -> None:
+    """Give a file an ACL, and if possible another owner."""
+    grant_read(path, 4321)
+    if has("other users"):
+        os.chown(path, NOBODY, NOBODY)
+
+
+def access_of(path: Path) -> tuple[str, int, int, bytes | None]:
+    status = path.stat()
+    acl = os.getxattr(path, ACL) if ACL in os.listxattr(path) else None
+    return stat.filemode(status.st_mode), status.st_uid, status.st_gid, acl
