@@ -94,7 +94,7 @@ def _serve_channel(transport: str, **settings: Any) -> None:
             server = rpcgen_py.ChannelServer(channel, **settings)
             server.add(Calculator1())
             server.add(Calculator2())
-            print(f"Serving {transport} channel calc", flush=True)
+            cmdline.print_status(f"Serving {transport} channel calc")
             server.serve_forever()
     except ipc_suite.IpcError as error:
         raise RpcError(str(error)) from error

@@ -1,0 +1,85 @@
+"""A server starts, serves and stops as usual if its output is full or closed."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kvstore
+from rpcgen_py import connect
+from rpcgen_py.errors import RpcError
+from sunrpc_calc._generated.calc import CALC_V1Client, operands
+from tests.fork_server import FORKED_PYTHON
+from tests.kvstore.cluster import ENVIRONMENT, READY_WITHIN, started, within
+from tests.network_namespaces import command
+from tests.ports import free_ports
+
+BUFFERED = {name: value for name, value in ENVIRONMENT.items() if name != "PYTHONUNBUFFERED"}
+"""An environment in which a failed line stays in Python's buffer, and fails again at exit."""
+
+SERVE = """
+import sys
+from rpcgen_py import serve
+from sunrpc_calc.service import Calculator1
+serve(Calculator1(), host=sys.argv[1], register=False)
+"""
+
+
+@pytest.fixture(params=["full disk", "closed pipe"])
+def output(request: pytest.FixtureRequest) -> Iterator[int]:
+    if request.param == "full disk":
+        writer = os.open("/dev/full", os.O_WRONLY)
+    else:
+        reader, writer = os.pipe()
+        os.close(reader)
+    yield writer
+    os.close(writer)
+
+
+def test_node(tmp_path: Path, output: int) -> None:
+    (port,) = free_ports(1)
+    words = (f"--port={port}", "--no-rpcbind", "--log-level=DEBUG", f"--data-dir={tmp_path}")
+    with started(command("kvd"), *words, stdout=output, stderr=output, env=BUFFERED) as node:
+        with kvstore.connect(f"localhost:{port}", timeout=READY_WITHIN) as store:
+            store.put("k", "v")
+        node.terminate()
+        assert node.wait(READY_WITHIN) == 0
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        (FORKED_PYTHON, "-c", SERVE),
+        (command("calc-server"), "--no-register", "--log-calls", "--listen"),
+        (command("rpcgen-py"), "portmapper", "--listen"),
+    ],
+    ids=["serve", "calc-server", "portmapper"],
+)
+def test_other_servers(words: tuple[str, ...], output: int) -> None:
+    url = f"tcp://127.0.0.1:{free_ports(1)[0]}"
+
+    def has_replied() -> bool:
+        try:
+            with connect(url) as connection:
+                CALC_V1Client(connection).ADD(operands(5, 3))
+        except RpcError as error:
+            return not isinstance(error, OSError)  # the portmapper rejects the call
+        return True
+
+    with started(*words, url, stdout=output, stderr=output, env=BUFFERED) as server:
+        assert within(READY_WITHIN, lambda: server.poll() is not None or has_replied())
+        server.send_signal(signal.SIGTERM)
+        assert server.wait(READY_WITHIN) == 0
+
+
+@pytest.mark.parametrize(("words", "code"), [("--help", 2), ("put", 2)])
+def test_command_keeps_its_exit_code(words: str, code: int) -> None:
+    with (
+        Path("/dev/full").open("wb") as full,
+        started(command("kvctl"), words, stdout=full, stderr=full, env=BUFFERED) as process,
+    ):
+        assert process.wait(READY_WITHIN) == code
