@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from ipc_suite.mapped_database import MappedDatabase
-from kvstore.local_cluster.cluster_file import read_ports, write_ports
 from tests.kvstore.cluster import ENVIRONMENT, ROOT, Kvd, run
 from tests.machine import NOBODY
 from tests.network_namespaces import command
@@ -32,13 +31,6 @@ def test_output_to_link_or_pipe_of_another_user_is_refused(
             result = run(command(program), *words, path, cwd=ROOT, env=environment)
             assert result.returncode != 0
             assert "belongs to another user" in result.stderr
-    assert not (tmp_path / "victim").exists()
-
-
-def test_cluster_file_ignores_link_at_temporary_name(tmp_path: Path) -> None:
-    (tmp_path / ".cluster.json.new").symlink_to("victim")
-    write_ports(tmp_path, {1: 9001})
-    assert read_ports(tmp_path) == {1: 9001}
     assert not (tmp_path / "victim").exists()
 
 

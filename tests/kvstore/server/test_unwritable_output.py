@@ -76,10 +76,14 @@ def test_other_servers(words: tuple[str, ...], output: int) -> None:
         assert server.wait(READY_WITHIN) == 0
 
 
-@pytest.mark.parametrize(("words", "code"), [("--help", 2), ("put", 2)])
+@pytest.mark.parametrize(
+    ("words", "code"), [("--help", 2), ("--server=localhost:1 --timeout=10ms put k v", 3)]
+)
 def test_command_keeps_its_exit_code(words: str, code: int) -> None:
     with (
         Path("/dev/full").open("wb") as full,
-        started(command("kvctl"), words, stdout=full, stderr=full, env=BUFFERED) as process,
+        started(
+            command("kvctl"), *words.split(), stdout=full, stderr=full, env=BUFFERED
+        ) as process,
     ):
         assert process.wait(READY_WITHIN) == code
