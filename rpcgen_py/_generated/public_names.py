@@ -161,7 +161,7 @@ PUBLIC_NAMES = {
     },
     "rpcgen_py.cmdline": {
         "CommandGroup": "rpcgen_py.cmdline.command_group",
-        "FileAccess": "rpcgen_py.cmdline.file_access",
+        "FileAccess": "rpcgen_py.cmdline.atomic_write",
         "KEY_FILE": "rpcgen_py.runtime.auth.dh",
         "OneLineErrorParser": "rpcgen_py.cmdline.argument_parser",
         "OptionGroup": "rpcgen_py.cmdline.argument_parser",
@@ -187,7 +187,7 @@ PUBLIC_NAMES = {
         "path": "rpcgen_py.cmdline.argument_types",
         "print_status": "rpcgen_py.runtime.process.server_output",
         "progress": "rpcgen_py.cmdline.progress_line",
-        "replace_atomically": "rpcgen_py.cmdline.file_access",
+        "replace_atomically": "rpcgen_py.cmdline.atomic_write",
         "report_output_error": "rpcgen_py.cmdline.command_group",
         "resolve_output": "rpcgen_py.cmdline.argument_types",
         "seconds": "rpcgen_py.cmdline.argument_types",
