@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,13 +17,9 @@ import kvstore
 from rpcgen_py import connect
 from rpcgen_py.errors import RpcError
 from sunrpc_calc._generated.calc import CALC_V1Client, operands
-from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import ENVIRONMENT, READY_WITHIN, started, within
 from tests.network_namespaces import command
 from tests.ports import free_ports
-
-BUFFERED = {name: value for name, value in ENVIRONMENT.items() if name != "PYTHONUNBUFFERED"}
-"""An environment in which a failed line stays in Python's buffer, and fails again at exit."""
 
 SERVE = """
 import sys
@@ -27,6 +27,15 @@ from rpcgen_py import serve
 from sunrpc_calc.service import Calculator1
 serve(Calculator1(), host=sys.argv[1], register=False)
 """
+
+
+def start_python(*words: str, output: int) -> AbstractContextManager[subprocess.Popen[Any]]:
+    """Start Python with buffered output, in which a failed line stays to fail again at exit.
+
+    The fork server would hide that.
+    """
+    environment = ENVIRONMENT | {"PYTHONUNBUFFERED": ""}
+    return started(sys.executable, *words, stdout=output, stderr=output, env=environment)
 
 
 @pytest.fixture(params=["full disk", "closed pipe"])
@@ -43,7 +52,7 @@ def output(request: pytest.FixtureRequest) -> Iterator[int]:
 def test_node(tmp_path: Path, output: int) -> None:
     (port,) = free_ports(1)
     words = (f"--port={port}", "--no-rpcbind", "--log-level=DEBUG", f"--data-dir={tmp_path}")
-    with started(command("kvd"), *words, stdout=output, stderr=output, env=BUFFERED) as node:
+    with start_python(command("kvd"), *words, output=output) as node:
         with kvstore.connect(f"localhost:{port}", timeout=READY_WITHIN) as store:
             store.put("k", "v")
         node.terminate()
@@ -53,7 +62,7 @@ def test_node(tmp_path: Path, output: int) -> None:
 @pytest.mark.parametrize(
     "words",
     [
-        (FORKED_PYTHON, "-c", SERVE),
+        ("-c", SERVE),
         (command("calc-server"), "--no-register", "--log-calls", "--listen"),
         (command("rpcgen-py"), "portmapper", "--listen"),
     ],
@@ -70,7 +79,7 @@ def test_other_servers(words: tuple[str, ...], output: int) -> None:
             return not isinstance(error, OSError)  # the portmapper rejects the call
         return True
 
-    with started(*words, url, stdout=output, stderr=output, env=BUFFERED) as server:
+    with start_python(*words, url, output=output) as server:
         assert within(READY_WITHIN, lambda: server.poll() is not None or has_replied())
         server.send_signal(signal.SIGTERM)
         assert server.wait(READY_WITHIN) == 0
@@ -82,8 +91,6 @@ def test_other_servers(words: tuple[str, ...], output: int) -> None:
 def test_command_keeps_its_exit_code(words: str, code: int) -> None:
     with (
         Path("/dev/full").open("wb") as full,
-        started(
-            command("kvctl"), *words.split(), stdout=full, stderr=full, env=BUFFERED
-        ) as process,
+        start_python(command("kvctl"), *words.split(), output=full.fileno()) as process,
     ):
         assert process.wait(READY_WITHIN) == code
