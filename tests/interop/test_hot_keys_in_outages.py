@@ -115,7 +115,7 @@ def test_hot_key_is_readable_within_max_age(
     readers = start_readers(stack, node.server, driver, c_timeout_ms=1000)
     for reader in readers:
         reader.put("flag", b"on", writer)
-    write_time = time.monotonic()
+    write_time = time.monotonic() + 0.1  # to allow for the drift that clients expect of clocks
     for reader in readers:
         wait_for_hit(reader, "flag", b"on")
     first = readers[0]
@@ -147,6 +147,9 @@ def test_hot_key_is_readable_within_max_age(
         wait_for_hit(reader, "flag", b"on")
 
     run_in_threads(*(partial(check, reader) for reader in readers))
+    item = writer.get("flag", max_age=HOUR)  # it has written, and has no `local_cache`
+    assert item is not None
+    assert item.value == b"on"
     assert node.ctl("get", "flag", "--max-age=1h") == b"on\n"
 
 
@@ -174,6 +177,7 @@ def test_own_write_is_seen_after_etcd_is_restored(
     writer = stack.enter_context(kvstore.connect(remote.server, timeout=TIMEOUT))
     readers = dict(zip("abc", start_readers(stack, servers, driver, 20_000), strict=True))
     old = PythonReader(stack, local.server, "sync")
+    plain = stack.enter_context(kvstore.connect(f"{local.server},{remote.server}", timeout=TIMEOUT))
     lost_revision = max(old.put(key, b"lost", writer) for key in "abcd" * 10)
     for key in "abcd":
         wait_for_hit(old, key, b"lost")
@@ -192,14 +196,17 @@ def test_own_write_is_seen_after_etcd_is_restored(
     def check_call() -> None:
         """Pass a write's revision to the node, as stores without `local_cache` do."""
         revision = writer.put("d", "new").revision
-        with kvstore.connect(f"{local.server},{remote.server}", timeout=TIMEOUT) as store:
-            assert store.get("d", max_age=HOUR, min_revision=revision).value == b"new"
+        assert plain.get("d", max_age=HOUR, min_revision=revision).value == b"new"
+        plain.put("d", "new")
 
     run_in_threads(check_call, *(partial(check, *pair) for pair in readers.items()))
     assert old.get("a") == (b"lost", True)  # within max_age, and none of its own writes is newer
 
     for cluster in (etcd, restored):
         cluster.kill(0)
+    time.sleep(1)  # after which a store asks for its own write by age, instead of by revision
+    with pytest.raises(kvstore.KvError):
+        plain.get("d", max_age=HOUR, timeout=1)
     shutil.rmtree(tmp_path / "m0")
     (tmp_path / "restored/m0").rename(tmp_path / "m0")
     etcd.restart(0)
