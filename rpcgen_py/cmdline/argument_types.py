@@ -34,8 +34,8 @@ def seconds(text: str) -> float:
     duration = _parse_quantity(text, _TIMES)
     if not 0 < duration <= _MAX_SECONDS:
         raise ArgumentTypeError(
-            f"{text!r} is not a time above 0, up to 285 years; write seconds, or 500ms, 30s, 5m, "
-            "2h or 7d"
+            f"{text!r} is not a time above 0, up to 285 years; write seconds, or use one of the "
+            "units in 500ms, 30s, 5m, 2h and 7d"
         )
     return float(duration)
 

@@ -16,7 +16,7 @@ import pytest
 import kvstore
 from tests.docs.pages import AWKWARD_KEYS, blocks, page, section
 from tests.fork_server import FORKED_PYTHON
-from tests.kvstore.cluster import Kvd, started, within
+from tests.kvstore.cluster import ENVIRONMENT, Kvd, started, within
 from tests.network_namespaces import first_line
 
 TIMEOUT = 60.0
@@ -63,7 +63,8 @@ def start(node: Kvd, store: kvstore.Store) -> Iterator[Start]:
         def start(program: str) -> Process:
             program = program.replace('"localhost:9001"', f"{node.server!r}, timeout={TIMEOUT}")
             words = FORKED_PYTHON, "-c", program
-            return stack.enter_context(started(*words, stdin=subprocess.PIPE))
+            environment = ENVIRONMENT | {"KVCTL_SERVER": node.server}
+            return stack.enter_context(started(*words, stdin=subprocess.PIPE, env=environment))
 
         yield start
 
@@ -206,9 +207,7 @@ while True:
 def test_feature_flags_outlast_their_node(node: Kvd, store: kvstore.Store, start: Start) -> None:
     store.put("flags/new-design", "on")
     store.put("flags/payments", b"\xff")
-    # Without a node, each get fails only when its timeout ends.
-    program = recipe("### Feature flags").replace("max_age=max_age", "max_age=max_age, timeout=0.3")
-    worker = start(program.replace('print(flags["payments"])', WEB_WORKER))
+    worker = start(recipe("### Feature flags").replace('print(flags["payments"])', WEB_WORKER))
 
     def request() -> str:
         resume(worker)
@@ -219,7 +218,7 @@ def test_feature_flags_outlast_their_node(node: Kvd, store: kvstore.Store, start
     assert within(TIMEOUT, lambda: request() == "True True")
     node.stop()
     try:
-        assert not within(1.5, lambda: request() != "True True")
+        assert not within(3, lambda: request() != "True True")
     finally:
         node.start()
     store.delete("flags/payments")
