@@ -22,8 +22,8 @@ NO_RPCBIND_MARKER: Final = "no-rpcbind"
 
 def write_ports(directory: Path, ports: Mapping[int, int]) -> None:
     """Write the port of each node, by id. Raises `OSError`."""
-    # Whatever the umask, others must not be able to redirect clients.
-    with replace_atomically(directory / CLUSTER_FILE, 0o644) as file:
+    # Whatever the umask and the old mode, others must not be able to redirect clients.
+    with replace_atomically(directory / CLUSTER_FILE, 0o644, max_mode=0o755) as file:
         file.write(json.dumps(_content(ports), indent=2).encode() + b"\n")
 
 

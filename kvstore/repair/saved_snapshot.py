@@ -145,8 +145,8 @@ def check_replaceable(path: Path, kind: str, is_kind: Callable[[bytes], bool]) -
 def replace_file(path: Path) -> Iterator[BinaryIO]:
     """Yield a file that replaces `path` at the end of the block.
 
-    It keeps the old file's permissions, and otherwise only its owner can read it. After an
-    exception, `path` is left unchanged. Raises `OSError`.
+    Only its owner can read it, unless it replaces a non-empty file, whose permissions it keeps.
+    After an exception, `path` is left unchanged. Raises `OSError`.
 
     If `path` is a symbolic link, its target is replaced. A device, a pipe or a file that is already
     open, such as /dev/stdout, is written directly.

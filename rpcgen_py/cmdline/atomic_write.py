@@ -10,13 +10,13 @@ import errno
 import os
 import stat
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rpcgen_py.cmdline.argument_types import resolve_output
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
     from typing import BinaryIO
 
@@ -45,6 +45,21 @@ class FileAccess(NamedTuple):
         mode = status.st_mode & (0o7777 if stat.S_ISDIR(status.st_mode) else 0o777)
         return cls(mode, status.st_uid, status.st_gid, _read_acls(descriptor))
 
+    def is_planted(self, directories: Sequence[os.stat_result]) -> bool:
+        """Return whether any user could have created the file, which lies below `directories`.
+
+        In a directory such as /tmp, anybody can plant a file, or a directory that contains one, in
+        order to read or change what replaces it. The outermost directory comes first.
+        """
+        if sys.platform == "win32":
+            return False
+        trusted = {0, os.geteuid()}
+        owners = [*(directory.st_uid for directory in directories[1:]), self.user]
+        return self.user not in trusted and any(
+            directory.st_mode & stat.S_IWOTH and owner not in {directory.st_uid, *trusted}
+            for directory, owner in zip(directories, owners, strict=True)
+        )
+
     def apply(self, descriptor: int) -> None:
         """Give an open file this access. Raises `OSError`.
 
@@ -56,9 +71,7 @@ class FileAccess(NamedTuple):
             os.fchown(descriptor, self.user, self.group)
         except OSError as error:
             reason = f"its owner must be {self.user}:{self.group} ({error.strerror})"
-            raise OSError(
-                error.errno, f"{reason}; run as that user and group, or as root"
-            ) from None
+            raise OSError(error.errno, f"{reason}; delete it, or run as that owner") from None
         if sys.platform == "linux" and self.acls is not None:
             for name in _read_acls(descriptor).keys() - self.acls.keys():  # inherited ones
                 os.removexattr(descriptor, name)
@@ -80,19 +93,22 @@ def _read_acls(descriptor: int) -> dict[str, bytes]:
 
 
 @contextmanager
-def replace_atomically(path: Path, mode: int = 0o666) -> Iterator[BinaryIO]:
+def replace_atomically(path: Path, mode: int = 0o666, max_mode: int = 0o777) -> Iterator[BinaryIO]:
     """Yield a file that replaces `path` at the end of the block, unless the block fails.
 
-    It keeps the mode, owner and ACL of the old file. If there is none, it gets `mode`, less the
-    umask. Raises `OSError`, also if the old file's access cannot be kept.
+    It keeps the old file's owner, ACL, and mode within `max_mode`. If there is none, it gets
+    `mode`, less the umask. Raises `OSError`.
+
+    A `mode` of 600 marks a secret, which is refused if the owner cannot be kept, and which takes
+    nothing from an empty file, such as one that `touch` created.
     """
-    access = _access_to_keep(path)
+    access, is_secret = _access_to_keep(path, max_mode), mode == 0o600
     draft = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
     mode = 0o600 if access else mode
     try:
         with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
-            if access:
-                access.apply(file.fileno())
+            if access and (not is_secret or path.stat().st_size):
+                (access if is_secret else _try_owner(access, file.fileno())).apply(file.fileno())
             yield file
         draft.replace(path)
     except BaseException:
@@ -100,7 +116,22 @@ def replace_atomically(path: Path, mode: int = 0o666) -> Iterator[BinaryIO]:
         raise
 
 
-def _access_to_keep(path: Path) -> FileAccess | None:
+def _try_owner(access: FileAccess, descriptor: int) -> FileAccess:
+    """Give a draft the user and the group of `access` where possible; return what is left to apply.
+
+    In another group, the group and all others get only the permissions that both had. With an ACL,
+    that is not enough to keep everybody out, so the group is still required.
+    """
+    for owner in (-1, access.group), (access.user, -1):
+        with suppress(OSError):
+            FileAccess(0o600, *owner).apply(descriptor)
+    if os.fstat(descriptor).st_gid == access.group:
+        return access._replace(user=-1, group=-1)
+    shared = access.mode & (access.mode >> 3) & 0o007
+    return access if access.acls else FileAccess(access.mode & 0o700 | shared * 0o011, acls={})
+
+
+def _access_to_keep(path: Path, max_mode: int) -> FileAccess | None:
     """Return the access to the regular file at `path`, or None if there is none."""
     if sys.platform == "win32" or path.is_symlink() or not path.is_file():
         return None
@@ -109,11 +140,9 @@ def _access_to_keep(path: Path) -> FileAccess | None:
         access = FileAccess.read(descriptor)
     finally:
         os.close(descriptor)
-    # In a directory such as /tmp, anybody could plant a file in order to read what replaces it.
-    directory = path.parent.stat()
-    if directory.st_mode & 0o022 and access.user not in {directory.st_uid, os.geteuid()}:
-        raise PermissionError(errno.EACCES, "it belongs to another user; choose another file", path)
-    return access
+    if access.is_planted([path.parent.stat()]):
+        raise OSError(errno.EACCES, "it belongs to another user; delete it, or choose another file")
+    return access._replace(mode=access.mode & max_mode)
 
 
 def check_replaceable(path: Path, mark: str) -> None:
@@ -122,6 +151,8 @@ def check_replaceable(path: Path, mark: str) -> None:
     An empty file can be replaced. Also raises OSError.
     """
     if path.is_file():
+        if not os.access(path, os.R_OK, effective_ids=os.access in os.supports_effective_ids):
+            raise ValueError(f"{path}: exists, and cannot be read; delete it, or run as its owner")
         with path.open("rb") as file:
             head = file.read(_HEAD_SIZE)
         if head and mark.encode() not in head:
