@@ -15,8 +15,8 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.hotcache.interfaces import MIN_RESTORE_NS
 from kvstore.hotcache.key_publisher import ALIVE_NS
+from kvstore.hotcache.reader import SegmentReader
 from tests.interop.c_reader import c_reader
 from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.cluster import Cluster, Kvd, run_in_threads, within
@@ -185,7 +185,7 @@ def test_own_write_is_seen_after_etcd_is_restored(
         wait_for_hit(reader, key, b"lost")
 
     etcd.freeze(0)  # the node takes seconds to notice this
-    time.sleep(MIN_RESTORE_NS / 1e9)  # the restore itself was done in advance
+    time.sleep(SegmentReader.MIN_RESTORE_NS / 1e9)  # the restore itself was done in advance
 
     def check(key: str, reader: Reader) -> None:
         assert reader.put(key, b"new", writer) < lost_revision
