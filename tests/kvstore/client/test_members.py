@@ -41,7 +41,7 @@ def status_with_members(*addresses: str) -> Any:
     members = [SimpleNamespace(node=SimpleNamespace(address=address)) for address in addresses]
     header = SimpleNamespace(cluster_id=7)
     status = SimpleNamespace(members=members, leader=SimpleNamespace(id=1))
-    return SimpleNamespace(header=header, status=status)
+    return SimpleNamespace(header=header, status=status, properties={})
 
 
 def tried_addresses(
