@@ -191,7 +191,8 @@ def test_pip_installs_man_pages_and_completion(tmp_path: Path) -> None:
     target = tmp_path / "target"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
     options = ["--no-deps", "--no-build-isolation", "--no-index", "--ignore-installed"]
-    GENERATOR.write(source / "docs/man")
+    with patch.dict(os.environ):
+        GENERATOR.write(source / "docs/man")
     subprocess.run([*pip, *options, "--prefix", target, source], check=True, capture_output=True)
     share = target / "share"
     for name in COMMANDS:
