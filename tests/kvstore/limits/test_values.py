@@ -547,7 +547,7 @@ for field in ("create_revision", "mod_revision"):
         )
 
 IS_BELOW = {-INT64 - 1: False, 0: False, INT64: True} | refused(-INT64 - 2, INT64 + 1, UINT64)
-"""Whether a number of the key `h` is below the value."""
+"""For each value, the result of comparing a number of the key `h` with it by "less than"."""
 
 for parameter, field, target in (
     ("key_version", "version", "VERSION"),
