@@ -185,7 +185,7 @@ def test_lookup_counts_towards_timeout_only_for_connecting(
         ({"program": CALC_PROG}, "must be a number"),
         ({"protocol": "udp"}, "unknown option 'protocol'.* transport"),
         ({"client": 1}, "unknown option 'client'"),
-        ({"timeout": timedelta(1)}, "give seconds"),
+        ({"timeout": timedelta(1)}, "a number of seconds"),
     ],
 )
 def test_invalid_argument_is_explained(client_class: Any, options: Any, message: str) -> None:

@@ -86,10 +86,11 @@ class AsyncCallingBack(CALC_V2AsyncServer):
 class Service:
     """A server, threaded or asyncio, and its handler."""
 
-    def __init__(self, address: Address, handler: Any, loop: Background | None) -> None:
+    def __init__(self, server: Any, address: Address, handler: Any) -> None:
+        self.server = server
         self.address = address
         self.handler = handler
-        self._loop = loop
+        self._loop: Background | None = getattr(server, "loop", None)
 
     def push(self, value: int, timeout: float = 10) -> int:
         """Call the last client that called SUBTRACT, from outside any handler."""
@@ -109,7 +110,7 @@ def serving(kind: str, **options: Any) -> Iterator[Service]:
         server.add(handler)
         address = server.listen("tcp://127.0.0.1:0")
         server.start()
-        yield Service(address, handler, getattr(server, "loop", None))
+        yield Service(server, address, handler)
 
 
 class Publisher(CALC_V2Server):
