@@ -38,6 +38,7 @@ from ipc_suite.kernel_objects import (
 from ipc_suite.mutex import POLL_INTERVAL
 from ipc_suite.named_object import HEADER_SIZE, NamedObject
 from ipc_suite.pickling import PickledByName
+from rpcgen_py.guards.attributes import fixed_options
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -122,6 +123,7 @@ _FORGET_DEAD: Final = [  # for a thread that died after all had arrived
 ]
 
 
+@fixed_options("parties")
 class Barrier(PickledByName):
     """A reusable barrier at which `parties` threads, in any processes, wait for each other.
 

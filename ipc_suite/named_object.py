@@ -49,6 +49,7 @@ from ipc_suite.ofd_locks import (
     try_lock_exclusive,
     unlock_all,
 )
+from rpcgen_py.guards.options import check_option
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -142,8 +143,7 @@ class NamedObject(DescriptorOwner):
         owner or access is denied, and `IpcError` if there is no room.
         """
         path = object_path(kind, name, owner)
-        if not 0 <= mode <= 0o777:
-            raise ValueError(f"mode={mode}: write permission bits in octal, such as 0o666")
+        check_option("mode", mode, "int")
         is_joint = bool(mode & OTHERS_WRITE) and not is_endpoint
         joint_mode = mode if is_joint and not only_owner_creates else 0
         create = size is not None and (_is_own(path) or bool(joint_mode))

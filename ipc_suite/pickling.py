@@ -7,6 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 
 from ipc_suite.errors import ObjectNotFoundError
+from rpcgen_py.guards.attributes import fixed_options
+from rpcgen_py.guards.options import check_options
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 _Opened = TypeVar("_Opened", bound="PickledByName")
 
 
+@fixed_options("name size mode owner persistent")
 class PickledByName:
     """Base class of objects that can be pickled. Another process then opens them by name."""
 
@@ -23,7 +26,8 @@ class PickledByName:
     _opener: int
 
     def __new__(cls, *arguments: Any, **options: Any) -> Self:
-        """Save the arguments, so that another process can open the object."""
+        """Check the options, and save all arguments so that another process can open the object."""
+        check_options({"persistent": "bool", "timeout": "float | None"}, options)
         self = super().__new__(cls)
         self._constructor = partial(cls, *arguments, **options)
         self._opener = os.getuid()

@@ -14,6 +14,8 @@ import sys
 from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, Final, Literal, Self
 
+from rpcgen_py.guards.options import checks_options
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
@@ -45,6 +47,7 @@ def split_command(text: str) -> list[str]:
     return words
 
 
+@checks_options
 def run_pipeline(commands: Sequence[Sequence[str]]) -> list[int]:
     """Run the commands at the same time, and return the exit code of each, as a shell reports it.
 

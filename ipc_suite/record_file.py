@@ -50,8 +50,11 @@ from ipc_suite.ofd_locks import (
     unlock_all,
     unlock_byte,
 )
+from ipc_suite.shared_mapping import SharedMapping
 from ipc_suite.text import as_bytes
 from rpcgen_py.forks import notice_fork, on_fork
+from rpcgen_py.guards.attributes import fixed_options
+from rpcgen_py.guards.options import checks_options
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -89,10 +92,12 @@ _READ_ONLY: Final = {errno.EACCES, errno.EPERM, errno.EROFS}
 """Errors from opening a file for writing after which a read-only open may still succeed."""
 
 
-class KeyedRecordFile(DescriptorOwner):
+@fixed_options("path records size mode")
+class KeyedRecordFile(DescriptorOwner, SharedMapping):
     """Base class of a file that is used like a dictionary, with locks for its keys.
 
     `write_error` is the error from opening the file for writing, or None if this process may write.
+    Iterating and `len` read the whole file, and may miss concurrent changes.
     """
 
     write_error: OSError | None = None
@@ -116,12 +121,8 @@ class KeyedRecordFile(DescriptorOwner):
         return self._process_locks
 
     @abstractmethod
-    def get(self, key: str | bytes, default: bytes | None = None) -> bytes | None:
+    def get(self, key: str | bytes, default: bytes | None = None) -> bytes | None:  # type: ignore[override]
         """Return the value of a key, or `default` if there is none."""
-
-    @abstractmethod
-    def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield all keys and values, in arbitrary order. Concurrent changes may be missed."""
 
     @abstractmethod
     def _put(self, key: bytes, value: bytes | None) -> bytes | None:
@@ -134,14 +135,17 @@ class KeyedRecordFile(DescriptorOwner):
             raise KeyError(key)
         return default if value is None else value
 
-    def keys(self) -> Iterator[bytes]:
-        """Yield all keys, as `items` does."""
-        return (key for key, _ in self.items())
+    def __len__(self) -> int:
+        return sum(1 for _ in self.read_items())
 
-    __iter__ = keys
+    def __bool__(self) -> bool:
+        return any(self.read_items())  # unlike `len`, this stops at the first item
 
-    def __contains__(self, key: str | bytes) -> bool:
-        return self.get(key) is not None
+    def __eq__(self, other: object) -> bool:
+        """Compare the content with a mapping. Files differ, because each has its own locks."""
+        return self is other if isinstance(other, KeyedRecordFile) else super().__eq__(other)
+
+    __hash__ = object.__hash__
 
     def __getitem__(self, key: str | bytes) -> bytes:
         value = self.get(key)
@@ -223,6 +227,7 @@ class RecordFile(KeyedRecordFile):
     Changing or locking a key then raises the OSError from the failed open for writing.
     """
 
+    @checks_options
     def __init__(
         self, path: str | Path, *, records: int = 100_000, size: int = 500, mode: int = 0o600
     ) -> None:
@@ -238,7 +243,7 @@ class RecordFile(KeyedRecordFile):
             raise
         self.max_size = self._record_size // 2 - OVERHEAD
 
-    def get(self, key: str | bytes, default: bytes | None = None) -> bytes | None:
+    def get(self, key: str | bytes, default: bytes | None = None) -> bytes | None:  # type: ignore[override]
         """Return the value of a key, or `default` if there is none."""
         record, _ = self._find(as_bytes(key))
         if record is None:
@@ -264,7 +269,7 @@ class RecordFile(KeyedRecordFile):
             if locks is self._locks:  # a forked child has new locks, and holds none
                 locks.release(byte)
 
-    def items(self) -> Iterator[tuple[bytes, bytes]]:
+    def read_items(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield all keys and values, in arbitrary order. Concurrent changes may be missed."""
         for index in range(self._total_records):
             _, key, value = self._read(index)

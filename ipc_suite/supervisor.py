@@ -15,7 +15,7 @@ import os
 import signal
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from ipc_suite.processes import (
@@ -25,6 +25,8 @@ from ipc_suite.processes import (
     shell_exit_code,
     start_error,
 )
+from rpcgen_py.guards.attributes import Sealed
+from rpcgen_py.guards.options import check_options, checks_options
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -50,8 +52,12 @@ class RestartPolicy:
     max_restarts: int | None = None
     always: bool = False
 
+    def __post_init__(self) -> None:
+        """Raise TypeError or ValueError for an invalid field."""
+        check_options(RestartPolicy.__annotations__, asdict(self))
 
-class Supervisor:
+
+class Supervisor(Sealed):
     """A supervisor that runs a command in its own process group until it succeeds.
 
     A signal such as SIGTERM stops both. If the command is still running `grace` seconds after the
@@ -61,6 +67,7 @@ class Supervisor:
     As PID 1 in a container, the supervisor also reaps orphaned processes.
     """
 
+    @checks_options
     def __init__(
         self, command: Sequence[str], policy: RestartPolicy | None = None, grace: float = 10.0
     ) -> None:

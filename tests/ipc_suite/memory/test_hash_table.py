@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ipc_suite import hash_table
+from ipc_suite import DELETE, hash_table
 from ipc_suite.errors import (
     ClosedError,
     DataTooLargeError,
@@ -55,7 +55,11 @@ def test_update_value_returns_new_value(name: str) -> None:
     with HashTable(name) as table:
         assert table.update_value("n", lambda old: str(int(old or 0) + 1)) == "1"
         assert table.setdefault("n", "2") == b"1"
-        assert table.update_value("n", lambda _: None) is None
+        with pytest.raises(TypeError, match="returned None for a key that exists"):
+            table.update_value("n", lambda _: None)
+        assert "n" in table
+        assert table.update_value("missing", lambda _: None) is None
+        assert table.update_value("n", lambda _: DELETE) is DELETE
         assert table.setdefault("n", "2") == b"2"
         with pytest.raises(TypeError, match="expected str or bytes, not dict"):
             table["n"] = {"a": 1}
@@ -88,7 +92,7 @@ def test_clear_survives_concurrent_delete(name: str, monkeypatch: pytest.MonkeyP
 
 REOPEN_WITHOUT_CLOSING = """
 import resource
-from ipc_suite import HashTable, SystemVSegment
+from ipc_suite import DELETE, HashTable, SystemVSegment
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
 def store():
     HashTable(NAME)["today"] = "1"
