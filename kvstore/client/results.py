@@ -105,6 +105,16 @@ class Event(NamedTuple):
     item: Item
     previous: Item | None
 
+    @property
+    def key(self) -> bytes:
+        """The key that has changed, which is empty for "complete"."""
+        return self.item.key
+
+    @property
+    def value(self) -> bytes:
+        """The new value, which is empty unless `kind` is "put"."""
+        return self.item.value
+
 
 class LeaseGrant(NamedTuple):
     """The id of a new lease, and the time for which it was granted."""

@@ -36,6 +36,18 @@ def test_change_is_executed_once_despite_fault(
     assert sorted({header.sequence for header in puts}) == [1, 2]
 
 
+@pytest.mark.parametrize("ttl", [None, 60])
+def test_retried_conditional_write_does_not_conflict_with_itself(
+    cluster: Cluster, store: Any, ttl: float | None
+) -> None:
+    store.put("other", "opens the session")
+    assert cluster.leader is not None
+    cluster.leader.faults += ["lose_reply", "lose_reply"]
+    revision = store.put("k", "v", if_revision=0, ttl=ttl).revision
+    cluster.leader.faults += ["lose_reply"]
+    assert store.delete("k", if_revision=revision)
+
+
 def test_all_changes_have_sequence_numbers(cluster: Cluster, store: Any) -> None:
     store.put("k", "v")
     store.delete("k")

@@ -34,17 +34,31 @@ class Counter:
         return str(int(old or 0) + 1)
 
 
-def swap(first: bytes | None, second: bytes | None) -> tuple[bytes | None, bytes | None]:
-    return second, first
+def swap(first: bytes | None, second: bytes | None) -> tuple[Any, Any]:
+    return second or kvstore.DELETE, first or kvstore.DELETE
 
 
 def test_update_returns_result_of_function(store: Any) -> None:
     assert store.update("n", Counter()) == "1"
     assert store.update("n", Counter()) == "2"
-    assert store.update(["n", "m"], swap) == (None, b"2")
+    assert store.update(["n", "m"], swap) == (kvstore.DELETE, b"2")
     assert (store.get("n"), store.get("m").value) == (None, b"2")
-    assert store.update("m", lambda _: None) is None
+    assert store.update("m", lambda _: kvstore.DELETE) is kvstore.DELETE
     assert store.count(prefix="") == 0
+
+
+@pytest.mark.parametrize("ttl", [None, 60])
+def test_none_never_deletes(store: Any, ttl: float | None) -> None:
+    revision = store.put("job", "done").revision
+    for key, result in ("job", None), (["new", "job"], ["v", None]):
+        with pytest.raises(TypeError, match="returned None for a key that exists"):
+            store.update(key, lambda *_, result=result: result, ttl=ttl)
+    assert store.update("missing", lambda _: None, ttl=ttl) is None
+    assert store.update("missing", lambda _: kvstore.DELETE, ttl=ttl) is kvstore.DELETE
+    assert store.status().revision == revision
+    assert not list(store.leases())
+    store.update(["missing", "job"], lambda *_: (None, "queued"))
+    assert [item.key for item in store.range(prefix="")] == [b"job"]
 
 
 def test_update_keeps_lease_and_equal_values(store: Any) -> None:
@@ -66,9 +80,9 @@ def test_update_with_ttl_grants_new_lease(store: Any) -> None:
     assert store.lease_ttl(lease).granted_ttl == 600
     assert store.update("n", Counter()) == "4"
     assert store.get("n").lease == lease
-    store.update(["n", "m"], lambda *_: (None, "5"), ttl=60)
+    store.update(["n", "m"], lambda *_: (kvstore.DELETE, "5"), ttl=60)
     assert store.lease_ttl(store.get("m").lease, keys=True).keys == (b"m",)
-    assert store.update("m", lambda _: None, ttl=60) is None
+    store.update("m", lambda _: kvstore.DELETE, ttl=60)
     assert not list(store.leases())
 
 
@@ -177,7 +191,7 @@ async def test_tasks_do_not_conflict_despite_cancellation(cluster: Cluster) -> N
         await store.put("n", "0")
         cluster.nodes[0].faults.append("drop_call")  # stall the first update
         tasks = [asyncio.create_task(store.update("n", add)) for _ in range(200)]
-        assert await asyncio.to_thread(within, 60, lambda: cluster.headers("KV_RANGE"))
+        assert await asyncio.to_thread(within, 60, lambda: cluster.headers("KV_TXN"))
         for task in tasks[::10]:
             task.cancel()
         results = await asyncio.gather(*tasks, return_exceptions=True)
@@ -216,7 +230,7 @@ def test_close_ends_queued_updates(cluster: Cluster) -> None:
         store.put("n", "0")
         cluster.nodes[0].faults.append("drop_call")
         changes = [pool.submit(store.update, "n", Counter()) for _ in range(3)]
-        assert within(60, lambda: cluster.headers("KV_RANGE"))
+        assert within(60, lambda: cluster.headers("KV_TXN"))
         store.close()
         assert {type(change.exception(60)) for change in changes} == {errors.StoreClosedError}
 

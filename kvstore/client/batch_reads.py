@@ -1,0 +1,42 @@
+"""Reads of several keys at one revision, with transactions that only read."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore._generated import kv
+from kvstore.client import changes, reads, validation
+from kvstore.client.flow import READ, success
+from kvstore.errors import CompactedError, SizeLimitError
+
+if TYPE_CHECKING:
+    from kvstore.client.call_queues import Deadline
+    from kvstore.client.call_runner import CallRunner
+    from kvstore.client.flow import Flow
+    from kvstore.item import Item
+
+BATCH_SIZE: Final = 100
+"""The most keys to read in one transaction. Both engines allow that many operations."""
+
+
+def get_many(runner: CallRunner, keys: list[bytes], deadline: Deadline) -> Flow[list[Item | None]]:
+    """Return the item of each key, or None. The first batch chooses the revision for the others."""
+    items: list[Item | None] = []
+    revision, batch_size = 0, BATCH_SIZE
+    while batch := keys[len(items) : len(items) + batch_size]:
+        ranges = (reads.range_op(validation.key_range(key), revision=revision) for key in batch)
+        txn = kv.kv_txn_op((), tuple(map(kv.kv_operation_KV_OPERATION_RANGE, ranges)), ())
+        # As a read, the call needs no session, and can always be retried.
+        call = changes.txn(txn, "quorum")._replace(kind=READ, parse_reply=lambda reply: reply)
+        try:
+            reply: Any = yield from runner.run_until(call, deadline)
+        except CompactedError:
+            items, revision = [], 0  # start again at a newer revision
+        except SizeLimitError:  # the values don't fit into one reply
+            if not (batch_size := len(batch) // 2):
+                raise
+        else:
+            ok = success(reply.result)
+            revision = revision or ok.seen_revision
+            items += [next(iter(read.range.items), None) for read in ok.results]
+    return items
