@@ -35,10 +35,8 @@ def work(store: kvstore.Store) -> None:
             held.check()  # raises if the lock is lost, for example after a network failure
             job = event.item
             do_job(job)
-            # Keep the key if somebody has put another job there meanwhile.
-            txn = store.txn().when(job.key, mod_revision=job.mod_revision)
-            txn.then.delete(job.key)
-            txn.commit()
+            with suppress(kvstore.ConflictError):  # somebody has put another job there meanwhile
+                store.delete(job.key, if_revision=job.mod_revision)
 
 
 def main() -> None:
