@@ -1,0 +1,186 @@
+"""The classes and functions of the public API, found by introspection, and examples of each."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import ipc_suite
+import kvstore
+import rpcgen_py
+from ipc_suite.channels.interface import MessageChannel, MessageClient, MessageServer
+from ipc_suite.lock_context import FairLockContext, LockContext
+from kvstore.client.changes import TxnBranch
+from rpcgen_py.runtime.transport.connection import CallFuture
+from rpcgen_py.testing import connect_to
+from sunrpc_calc._generated import calc
+
+FOR_OUR_COMMANDS = {"rpcgen_py.cmdline", "rpcgen_py.lowlevel"}
+_PAGE = (Path(__file__).parents[2] / "docs/api.md").read_text()
+MODULES = sorted({*re.findall(r"^\| `([\w.]+)` \|", _PAGE, re.MULTILINE)} - FOR_OUR_COMMANDS)
+
+RETURNED_CLASSES = (
+    *(CallFuture, TxnBranch, LockContext, FairLockContext),
+    *(MessageChannel, MessageClient, MessageServer),
+)
+"""Classes that no module exports, but whose objects users get from public functions."""
+
+
+class Function(NamedTuple):
+    """A function, a constructor, or the method `method` of the class `owner`."""
+
+    name: str
+    owner: Any
+    method: str = ""
+
+    @property
+    def parameters(self) -> dict[str, inspect.Parameter]:
+        target = getattr(self.owner, self.method) if self.method else self.owner
+        return {n: p for n, p in inspect.signature(target).parameters.items() if n != "self"}
+
+
+def _public_values() -> Iterator[tuple[str, Any]]:
+    for module in map(importlib.import_module, MODULES):
+        for name in module.__all__:
+            value = getattr(module, name)
+            if getattr(value, "__module__", "").startswith(tuple(MODULES)):
+                is_function = inspect.isfunction(value)
+                yield f"{module.__name__}.{name}" if is_function else name, value
+    yield from ((cls.__name__, cls) for cls in RETURNED_CLASSES)
+
+
+VALUES = dict(_public_values())
+CLASSES = {
+    name: value
+    for name, value in VALUES.items()
+    if inspect.isclass(value) and not issubclass(value, BaseException | int)
+}
+
+
+def functions() -> Iterator[Function]:
+    """Yield all that users can call."""
+    yield from (Function(n, value) for n, value in VALUES.items() if inspect.isfunction(value))
+    for name, cls in CLASSES.items():
+        # Users don't construct the store's classes, nor results and the details of a call.
+        if not (cls.__module__.startswith("kvstore") or cls in RETURNED_CLASSES):
+            yield Function(name, cls)
+        for method, _ in inspect.getmembers(cls, inspect.isfunction):
+            if not method.startswith("_"):
+                yield Function(f"{name}.{method}", cls, method)
+
+
+async def result_of(value: Any) -> Any:
+    """Return a value, after awaiting it if it is a coroutine."""
+    return await value if inspect.iscoroutine(value) else value
+
+
+class Examples:
+    """Valid arguments and objects. Nothing listens at their addresses, so calls fail quickly."""
+
+    def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
+        self._stack = stack
+        self._directory = directory
+        self._name = f"{os.getpid()}-{os.urandom(4).hex()}"
+
+    def arguments(self, function: Function) -> dict[str, Any]:
+        """Return the arguments that a function needs."""
+        values = {
+            "address": "tcp://127.0.0.1:0",
+            "channel": None,
+            "command": ["true"],
+            "file": "calc.x",
+            "function": lambda *_: "v",
+            "host": "127.0.0.1",
+            "key": "k",
+            "keys": ["k"],
+            "lease": 1,
+            "message": "m",
+            "name": self._name,
+            "parties": 1,
+            "path": self._directory / "file",
+            "port": 1,
+            "predicate": lambda: True,
+            "procedure": calc.CALC_V1.ADD,
+            "revision": 1,
+            "server": [],
+            "service": "nfs@localhost",
+            "transport": "unix",
+            "ttl": 5,
+            "value": "v",
+            "version": calc.CALC_V1,
+        }
+        arguments: dict[str, Any] = {
+            name: values.get(name, 1)
+            for name, parameter in function.parameters.items()
+            if parameter.default is parameter.empty and parameter.kind.name[:3] != "VAR"
+        }
+        match function.method or function.name:
+            case "delete" | "get":
+                arguments["key"] = "k"
+            case "put":
+                arguments["value"] = "v"
+            case "range" | "count":
+                arguments["prefix"] = "k"
+            case "RecordFile":
+                arguments["records"] = 10
+            case "FairSemaphore" | "MappedDatabase" | "SystemVSegment":
+                arguments["size"] = 1
+            case "GeneratedClient" | "GeneratedAsyncClient":
+                arguments["host"] = "udp://127.0.0.1:1"
+            case "AuthDh" | "DhServer":
+                arguments["keys"] = rpcgen_py.DhKeys("unix.1@lab", 3, {"unix.1@lab": 27})
+        return arguments
+
+    async def callable(self, function: Function) -> Callable[..., Any]:
+        """Return a function, bound to a new object if it is a method."""
+        if function.method:
+            return getattr(await self.instance(function.owner.__name__), function.method)  # type: ignore[no-any-return]
+        generated = {
+            rpcgen_py.GeneratedClient: calc.CALC_V1Client,
+            rpcgen_py.GeneratedAsyncClient: calc.CALC_V1AsyncClient,
+        }
+        return generated.get(function.owner, function.owner)
+
+    async def instance(self, name: str) -> Any:
+        """Return an object of a class, which is closed after the test."""
+        if CLASSES[name].__module__.startswith("kvstore"):
+            return self._store_object(name)
+        makers: dict[str, Callable[[], Any]] = {
+            "AsyncConnection": lambda: rpcgen_py.connect_async("udp://127.0.0.1:1").__aenter__(),
+            "Connection": lambda: rpcgen_py.connect("udp://127.0.0.1:1"),
+            "ChannelConnection": connect_to,
+            "MessageServer": lambda: ipc_suite.listen("unix", self._name),
+        }
+        if name == "Registration":  # without its constructor, which would look for rpcbind
+            return object.__new__(rpcgen_py.Registration)
+        if name == "MessageChannel":
+            await self.instance("MessageServer")
+            instance = ipc_suite.connect("unix", self._name)
+        elif name in makers:
+            instance = await result_of(makers[name]())
+        else:
+            constructor = Function(name, CLASSES[name])
+            instance = (await self.callable(constructor))(**self.arguments(constructor))
+        close = getattr(instance, "close", getattr(instance, "stop", lambda: None))
+        self._stack.push_async_callback(lambda: result_of(close()))
+        return instance
+
+    def _store_object(self, name: str) -> Any:
+        connect: Any = kvstore.connect_async if name.startswith("Async") else kvstore.connect
+        store = connect("127.0.0.1:1", timeout=0.01, local_cache="Cached" in name)
+        self._stack.push_async_callback(lambda: result_of(store.close()))
+        makers: dict[str, Callable[[], Any]] = {
+            "Election": lambda: store.election("e"),
+            "Lease": lambda: store.lease(5),
+            "Lock": lambda: store.lock("l", wait=0),
+            "Txn": store.txn,
+            "TxnBranch": lambda: store.txn().then,
+            "Watch": lambda: store.follow("k"),
+        }
+        return store if name.endswith("Store") else makers[name.removeprefix("Async")]()
