@@ -216,7 +216,7 @@ class FairSemaphore(PickledByName):
         self._blocks.exit(calling_frame(), *error)
 
     def _acquire(self, timeout: float | None) -> Permit:
-        context = self.permit(timeout)
+        context = self._hold(self._queue.enqueue(os.getpid(), timeout))
         permit = context.__enter__()
         held_locks().setdefault(self._file, []).append(context)
         return permit

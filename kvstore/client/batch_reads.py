@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore._generated import kv
 from kvstore.client import changes, reads, validation
-from kvstore.client.flow import READ, success
+from kvstore.client.flow import LINEARIZABLE, READ, success
 from kvstore.errors import CompactedError, SizeLimitError
 
 if TYPE_CHECKING:
@@ -21,6 +21,8 @@ BATCH_SIZE: Final = 100
 
 def get_many(runner: CallRunner, keys: list[bytes], deadline: Deadline) -> Flow[list[Item | None]]:
     """Return the item of each key, or None. The first batch chooses the revision for the others."""
+    if len(keys) == 1:  # as in most updates; a get costs a node far less than a transaction
+        return [(yield from runner.run_until(reads.get(keys[0], 0, LINEARIZABLE), deadline))]
     items: list[Item | None] = []
     revision, batch_size = 0, BATCH_SIZE
     while batch := keys[len(items) : len(items) + batch_size]:

@@ -29,15 +29,14 @@ HEADER = kv.kv_reply_header(
 
 COMMIT = kv.kv_commit(revision=1, durable_nodes=1)
 
-EMPTY_RANGE = kv.kv_range_ok(items=(), revision=1, count=0, more=False, next=reads.FIRST_PAGE)
-NO_ITEMS = kv.kv_operation_result_KV_OPERATION_RANGE(EMPTY_RANGE)
-
 SUCCESSFUL_RESULTS: dict[str, Callable[[], Any]] = {
     "KV_PUT": lambda: kv.kv_put_result_KV_OK(ok=kv.kv_put_ok(commit=COMMIT, previous=None)),
     "KV_TXN": lambda: kv.kv_txn_result_KV_OK(
-        ok=kv.kv_txn_ok(commit=COMMIT, seen_revision=1, succeeded=True, results=(NO_ITEMS,))
+        ok=kv.kv_txn_ok(commit=COMMIT, seen_revision=1, succeeded=True, results=())
     ),
-    "KV_RANGE": lambda: kv.kv_range_result_KV_OK(ok=EMPTY_RANGE),
+    "KV_RANGE": lambda: kv.kv_range_result_KV_OK(
+        ok=kv.kv_range_ok(items=(), revision=1, count=0, more=False, next=reads.FIRST_PAGE)
+    ),
     "KV_GET": kv.kv_get_result_KV_NOT_FOUND,
     "KV_LEASE_KEEPALIVE": lambda: kv.kv_lease_keepalive_result_KV_OK(
         ok=kv.kv_lease_keepalive_ok(ttl_ms=9000)

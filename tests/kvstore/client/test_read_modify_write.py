@@ -191,7 +191,7 @@ async def test_tasks_do_not_conflict_despite_cancellation(cluster: Cluster) -> N
         await store.put("n", "0")
         cluster.nodes[0].faults.append("drop_call")  # stall the first update
         tasks = [asyncio.create_task(store.update("n", add)) for _ in range(200)]
-        assert await asyncio.to_thread(within, 60, lambda: cluster.headers("KV_TXN"))
+        assert await asyncio.to_thread(within, 60, lambda: cluster.headers("KV_GET"))
         for task in tasks[::10]:
             task.cancel()
         results = await asyncio.gather(*tasks, return_exceptions=True)
@@ -230,7 +230,7 @@ def test_close_ends_queued_updates(cluster: Cluster) -> None:
         store.put("n", "0")
         cluster.nodes[0].faults.append("drop_call")
         changes = [pool.submit(store.update, "n", Counter()) for _ in range(3)]
-        assert within(60, lambda: cluster.headers("KV_TXN"))
+        assert within(60, lambda: cluster.headers("KV_GET"))
         store.close()
         assert {type(change.exception(60)) for change in changes} == {errors.StoreClosedError}
 
