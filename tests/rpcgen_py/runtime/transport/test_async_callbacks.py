@@ -104,6 +104,7 @@ async def test_async_on_ready_runs_until_server_stops() -> None:
         try:
             await asyncio.Event().wait()
         finally:
+            await asyncio.sleep(0.1)
             cancelled.set()
 
     serving = asyncio.create_task(
