@@ -39,6 +39,6 @@ def get_many(runner: CallRunner, keys: list[bytes], deadline: Deadline) -> Flow[
                 raise
         else:
             ok = success(reply.result)
-            revision = revision or ok.seen_revision
+            revision, batch_size = revision or ok.seen_revision, min(2 * batch_size, BATCH_SIZE)
             items += [next(iter(read.range.items), None) for read in ok.results]
     return items

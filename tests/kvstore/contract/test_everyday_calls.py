@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -90,10 +91,16 @@ def test_get_many_equals_gets(store: Store, name: str, count: int) -> None:
     assert store.get_many(iter(keys)) == [items[key] for key in keys]
 
 
-def test_get_many_exceeds_one_reply(store: Store, name: str) -> None:
+def test_get_many_exceeds_one_reply(
+    store: Store, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The batches shrink for large values, and then grow again."""
     store.put(name, bytes(1 << 20))
     count = kv.KV_REPLY_MAX // (1 << 20) + 1
-    assert store.get_many([name] * count) == [store.get(name)] * count
+    monkeypatch.setattr(changes, "txn", make_call := Mock(wraps=changes.txn))
+    items = store.get_many([name] * count + [f"{name}missing"] * 500)
+    assert items == [store.get(name)] * count + [None] * 500
+    assert make_call.call_count < 30
 
 
 @pytest.fixture
