@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _Opened = TypeVar("_Opened", bound="PickledByName")
 
 
-@fixed_options("name size mode owner persistent")
+@fixed_options("name size mode owner persistent timeout")
 class PickledByName:
     """Base class of objects that can be pickled. Another process then opens them by name."""
 
@@ -27,7 +27,7 @@ class PickledByName:
 
     def __new__(cls, *arguments: Any, **options: Any) -> Self:
         """Check the options, and save all arguments so that another process can open the object."""
-        check_options({"persistent": "bool", "timeout": "float | None"}, options)
+        check_options({"persistent": "bool"}, options)
         self = super().__new__(cls)
         self._constructor = partial(cls, *arguments, **options)
         self._opener = os.getuid()

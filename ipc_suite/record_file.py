@@ -92,7 +92,7 @@ _READ_ONLY: Final = {errno.EACCES, errno.EPERM, errno.EROFS}
 """Errors from opening a file for writing after which a read-only open may still succeed."""
 
 
-@fixed_options("path records size mode")
+@fixed_options("path records size mode timeout")
 class KeyedRecordFile(DescriptorOwner, SharedMapping):
     """Base class of a file that is used like a dictionary, with locks for its keys.
 
@@ -139,7 +139,8 @@ class KeyedRecordFile(DescriptorOwner, SharedMapping):
         return sum(1 for _ in self.read_items())
 
     def __bool__(self) -> bool:
-        return any(self.read_items())  # unlike `len`, this stops at the first item
+        """Return whether the file is open and has a key. Unlike `len`, stop at the first one."""
+        return self.descriptor >= 0 and any(self.read_items())
 
     def __eq__(self, other: object) -> bool:
         """Compare the content with a mapping. Files differ, because each has its own locks."""

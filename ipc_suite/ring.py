@@ -81,7 +81,7 @@ _POLLS: Final = 200 if len(os.sched_getaffinity(0)) > 1 else 1
 _IN_USE: Final = "this end of the ring is in use; to share it between threads, use a channel"
 
 
-@fixed_options("name size mode owner")
+@fixed_options("name size mode owner timeout")
 class _RingEnd(NotPicklable, ABC):
     """One end of a ring."""
 
