@@ -14,7 +14,7 @@ import sys
 from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, Final, Literal, Self
 
-from rpcgen_py.guards.options import checks_options
+from rpcgen_py.guards.options import check_option
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -47,7 +47,6 @@ def split_command(text: str) -> list[str]:
     return words
 
 
-@checks_options
 def run_pipeline(commands: Sequence[Sequence[str]]) -> list[int]:
     """Run the commands at the same time, and return the exit code of each, as a shell reports it.
 
@@ -57,6 +56,8 @@ def run_pipeline(commands: Sequence[Sequence[str]]) -> list[int]:
     """
     if len(commands) > MAX_COMMANDS:
         raise ValueError(f"{len(commands)} commands: use at most {MAX_COMMANDS}")
+    for command in commands:
+        check_option("commands[...]", command, "Sequence")
     # An int is the exit code of a command that could not start.
     processes: list[int | subprocess.Popen[bytes]] = []
     with ExitStack() as running:
@@ -138,6 +139,8 @@ class CommandPipe:
     """
 
     def __init__(self, command: str, mode: Literal["r", "w"] = "r") -> None:
+        if type(command) in {list, tuple}:  # the shell would run only its first word
+            raise TypeError(f"command={command!r}: pass one string, such as shlex.join(command)")
         if mode not in {"r", "w"}:
             raise ValueError(f"mode must be 'r' or 'w', not {mode!r}")
         stdin, stdout = (None, subprocess.PIPE) if mode == "r" else (subprocess.PIPE, None)

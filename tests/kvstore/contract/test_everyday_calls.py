@@ -130,6 +130,15 @@ def test_get_many_reads_one_revision(
     assert [item.text for item in items] == ["new" if compacts else "old"] * (BATCH_SIZE + 1)
 
 
+def test_committed_transaction_takes_no_more_writes(store: Store, name: str) -> None:
+    txn = store.txn()
+    txn.then.put(name, "old")
+    txn.commit()
+    for branch in txn.then, txn.otherwise:
+        with pytest.raises(RuntimeError, match="already committed"):
+            branch.put(f"{name}other", "v")
+
+
 def test_event_has_key_and_value(store: Store, name: str) -> None:
     with store.watch(name) as events:
         store.put(name, "v")
