@@ -18,8 +18,6 @@ from kvstore.client.batch_reads import BATCH_SIZE
 from tests.kvstore.cluster import run_in_threads
 from tests.kvstore.contract.conftest import Nodes
 
-pytestmark = pytest.mark.core
-
 
 def test_conditional_writes_follow_model(store: Store, name: str) -> None:
     choose, revisions, old_revisions = random.Random(0).choice, {}, [0]  # noqa: S311 (must be repeatable)
@@ -137,6 +135,12 @@ def test_committed_transaction_takes_no_more_writes(store: Store, name: str) -> 
     for branch in txn.then, txn.otherwise:
         with pytest.raises(RuntimeError, match="already committed"):
             branch.put(f"{name}other", "v")
+
+
+def test_watch_of_none_is_refused(store: Store) -> None:
+    for watch in partial(store.watch, None), partial(store.watch, prefix=None):
+        with pytest.raises(InvalidRequestError, match="pass either a key"):
+            watch()
 
 
 def test_event_has_key_and_value(store: Store, name: str) -> None:
