@@ -108,8 +108,6 @@ class Examples:
             "predicate": lambda: True,
             "procedure": calc.CALC_V1.ADD,
             "revision": 1,
-            "server": [],
-            "service": "nfs@localhost",
             "transport": "unix",
             "ttl": 5,
             "value": "v",
@@ -157,8 +155,8 @@ class Examples:
             "ChannelConnection": connect_to,
             "MessageServer": lambda: ipc_suite.listen("unix", self._name),
         }
-        if name == "Registration":  # without its constructor, which would look for rpcbind
-            return object.__new__(rpcgen_py.Registration)
+        if name.startswith(("Registration", "Kerberos")):  # constructors need rpcbind or gssapi
+            return object.__new__(CLASSES[name])
         if name == "MessageChannel":
             await self.instance("MessageServer")
             instance = ipc_suite.connect("unix", self._name)

@@ -349,7 +349,6 @@ def test_child_inherits_no_unfinished_import_of_tls(tmp_path: Path) -> None:
 # ---------------------------------------------------------------------- pickling
 
 
-@pytest.mark.filterwarnings("ignore:.* was never entered")
 def test_store_objects_cannot_be_pickled(kvd: Kvd) -> None:
     async def connect_store() -> kvstore.AsyncStore:
         store = kvstore.connect_async(kvd.server)
