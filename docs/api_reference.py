@@ -1,14 +1,13 @@
 """The Sphinx extension that writes the API reference, with one page for each public module.
 
-A module is public if it has `__all__`, and is one of `PACKAGES` or directly inside one. Autodoc
-supplies signatures and docstrings. It expects reStructuredText, but our docstrings are Markdown.
+A module is public if a table in api.md lists it. Autodoc supplies signatures and docstrings. It
+expects reStructuredText, but our docstrings are Markdown.
 """
 
 import ast
 import inspect
 import re
 import shutil
-from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 from textwrap import indent
@@ -85,12 +84,8 @@ def _improve_signature(*arguments: Any) -> tuple[str, str] | None:
     return re.sub(r"(?<=\bmode: int = )\d+", lambda mode: oct(int(mode[0])), signature), result
 
 
-def _find_public_modules(project: Path) -> Iterator[str]:
-    for package in PACKAGES:
-        for file in [*project.glob(f"{package}/*.py"), *project.glob(f"{package}/*/__init__.py")]:
-            if re.search(r"^(__all__ = |export_lazily\()", file.read_text(), re.MULTILINE):
-                parts = file.relative_to(project).with_suffix("").parts
-                yield ".".join(parts).removesuffix(".__init__")
+def _find_public_modules(project: Path) -> list[str]:
+    return re.findall(r"^\| `([\w.]+)` \|", (project / "docs/api.md").read_text(), re.MULTILINE)
 
 
 def _find_constant_docstring(module: str, name: str) -> list[str]:
