@@ -50,8 +50,8 @@ _CHECK_INTERVAL: Final = 0.002
 class HttpServer:
     """An HTTP server that passes requests to `handler`. Create it in the running event loop.
 
-    `limits`, `max_calls` and `on_limit` mean the same as for `AsyncServer`. Unless `is_ready`, gRPC
-    clients prefer other servers until you call `set_ready`.
+    `limits`, `max_calls` and `on_limit` mean the same as for `TunableServer`. Unless `is_ready`,
+    gRPC clients prefer other servers until you call `set_ready`.
     """
 
     def __init__(

@@ -47,7 +47,7 @@ def test_every_option_rejects_a_wrong_type(server: Any) -> None:
         (Server, "auth", "policy=require_auth_sys"),
         (AsyncServer, "auth", "policy=require_auth_sys"),
         (Server, "workers", "max_workers"),
-        (Server, "max_queued_bytes", "max_queued"),
+        (Server, "max_queued_total", "max_queued"),
         (AsyncServer, "max_workers", "max_queued_total"),
     ],
 )
