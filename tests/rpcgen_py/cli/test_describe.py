@@ -179,7 +179,7 @@ def test_json_matches_documented_examples(describe_json: Any) -> None:
         if definition["kind"] == "struct"
     ]
     assert structs == ["operands"]
-    operands = describe_json("calc.x", "operands", "--json")
+    operands = describe_json("calc.x", "operands", "-o", "json")
     fields = [
         [field["name"], field["type"]["kind"], field["type"]["bits"]]
         for field in operands["fields"]

@@ -111,6 +111,8 @@ def test_unknown_option_is_named(capsys: pytest.CaptureFixture[str]) -> None:
         (calc_server.build_parser().parse_args, "--unix /s", "use --listen=unix:///PATH; see calc"),
         (main, "call -d {} host calc.x ADD", "write the JSON after PROCEDURE; see"),
         (main, "call -plaintext host calc.x ADD", "omit it, as it is the default; see"),
+        (main, "call --udp host calc.x ADD", "write HOST as udp://HOST; see"),
+        (main, "describe --json calc.x", "use -o json; see"),
         (main, "compile --python_out=. calc.x", "use -o DIR; see"),
         (main, "compile -N calc.x", "omit it, as procedures can always have several arguments"),
         (main, "compile -n tcp calc.x", "omit it, as your server's own code chooses transports"),
