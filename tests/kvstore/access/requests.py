@@ -24,7 +24,7 @@ from tests.kvstore.changes import compare, delete_op, interval, prefix, put_op, 
 
 LEASES = (11, 12, 13, 14)
 
-_WEIGHTS = {
+WEIGHTS = {
     "KV_GET": 12,
     "KV_RANGE": 10,
     "KV_PUT": 15,
@@ -38,7 +38,9 @@ _WEIGHTS = {
     "KV_LEASE_LIST": 3,
     "KV_COMPACT": 1,
     "KV_STATUS": 1,
+    "KV_SESSION_OPEN": 0,  # everyone may call it
 }
+"""How often each procedure of kv.x is called. A weight of 0 needs a reason."""
 
 _MAX_DEPTH = 2
 
@@ -86,7 +88,7 @@ class RandomRequests:
 
     def request(self) -> Request:
         random = self._random
-        (procedure,) = random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
+        (procedure,) = random.choices(list(WEIGHTS), list(WEIGHTS.values()))
         lease = random.choice(LEASES)
         fields: dict[str, dict[str, Any]] = {
             "KV_GET": {"key": self.key()},
@@ -207,6 +209,8 @@ def needs_of(request: Request) -> Iterator[Need]:
             yield Need("read", lease=fields["lease"])
         case "KV_COMPACT" | "KV_STATUS":
             yield Need(procedure.removeprefix("KV_").lower())
+        case _:
+            assert procedure.startswith("KV_LEASE"), f"add the rights of {procedure} to needs_of"
 
 
 def _needs_of_operation(operation: Any) -> Iterator[Need]:

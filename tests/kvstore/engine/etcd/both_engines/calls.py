@@ -14,7 +14,7 @@ _KEYS = b"a a\0 a/ a/b a/c a0 b b\xff \0 \xff \xff\xff c ~ /".split()
 _NAMESPACES = b"", b"", b"", b"", b"n", b"n/", b"n-", b"\xff", b"%"
 _VALUES = b"", b"x", b"y", b"zz"
 _LEASES = 1, 2, 3
-_WEIGHTS = {
+WEIGHTS = {
     "KV_PUT": 30,
     "KV_GET": 8,
     "KV_DELETE": 6,
@@ -26,7 +26,11 @@ _WEIGHTS = {
     "KV_LEASE_REVOKE": 1,
     "KV_LEASE_TTL": 2,
     "KV_LEASE_KEEPALIVE": 1,
+    "KV_LEASE_LIST": 0,  # its remaining TTLs depend on the clock
+    "KV_SESSION_OPEN": 0,  # its result is random
+    "KV_STATUS": 0,  # it describes the engine
 }
+"""How often each procedure of kv.x is called. A weight of 0 needs a reason."""
 
 
 class Call(NamedTuple):
@@ -42,7 +46,7 @@ class RandomCalls(Random):
     revision = 1
 
     def next_call(self) -> Call:
-        (name,) = self.choices([*_WEIGHTS], [*_WEIGHTS.values()])
+        (name,) = self.choices([*WEIGHTS], [*WEIGHTS.values()])
         fields: dict[str, Any] = {"name_space": self.choice(_NAMESPACES)}
         if name in {"KV_GET", "KV_RANGE"}:
             fields["consistency"] = self.choice((0, 0, 1, 2))
@@ -61,9 +65,11 @@ class RandomCalls(Random):
             "KV_WATCH": self._watch,
             "KV_COMPACT": lambda: (self._revision(0.8),),
             "KV_LEASE_GRANT": lambda: (3_600_000, lease),
+            "KV_LEASE_REVOKE": lambda: (lease,),
+            "KV_LEASE_KEEPALIVE": lambda: (lease,),
             "KV_LEASE_TTL": lambda: (lease, self._chance(0.7), self.choice((b"", self._key()))),
         }
-        return makers.get(name, lambda: (lease,))()
+        return makers[name]()
 
     def _chance(self, probability: float) -> bool:
         return self.random() < probability

@@ -19,10 +19,7 @@ from tests.kvstore.engine.etcd.both_engines.excuses import (
     Answer,
     Difference,
 )
-from tests.kvstore.service.calls import Calls, arguments, put
-
-_KEY_CHANGES = frozenset({"KV_PUT", "KV_DELETE", "KV_TXN"})
-_CHANGES = _KEY_CHANGES | {"KV_LEASE_GRANT", "KV_LEASE_REVOKE"}
+from tests.kvstore.service.calls import KEY_WRITES, REPLICATED, Calls, arguments, put
 
 
 class DifferenceError(AssertionError):
@@ -78,12 +75,12 @@ class Engines:
         answer = _ask(self._own, call)
         if call.name == "KV_WATCH" and answer["code"] == kv.KV_COMPACTED:
             return _ask(self._archive, call)
-        if call.name in _CHANGES and answer["code"] == kv.KV_OK:
+        if call.name in REPLICATED - {"KV_COMPACT"} and answer["code"] == kv.KV_OK:
             _ask(self._archive, call)
         return answer
 
     def _in_session(self, call: Call) -> Call:
-        if self._session is None or call.name not in _KEY_CHANGES:
+        if self._session is None or call.name not in KEY_WRITES:
             return call
         self._sequence += 1
         header = structs.replace(
