@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from rpcgen_py.pickling import PicklableError
 from rpcgen_py.runtime.errors import (
     AlreadyRegisteredError,
     AuthError,
@@ -58,7 +57,6 @@ __all__ = [
     "IncompleteDataError",
     "NotSentError",
     "OnConnectError",
-    "PicklableError",
     "ProcedureUnavailableError",
     "ProgramMismatchError",
     "ProgramNotRegisteredError",

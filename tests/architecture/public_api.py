@@ -21,9 +21,8 @@ from rpcgen_py.runtime.transport.connection import CallFuture
 from rpcgen_py.testing import connect_to
 from sunrpc_calc._generated import calc
 
-FOR_OUR_COMMANDS = {"rpcgen_py.cmdline", "rpcgen_py.lowlevel"}
 _PAGE = (Path(__file__).parents[2] / "docs/api.md").read_text()
-MODULES = sorted({*re.findall(r"^\| `([\w.]+)` \|", _PAGE, re.MULTILINE)} - FOR_OUR_COMMANDS)
+MODULES = sorted(re.findall(r"^\| `([\w.]+)` \|", _PAGE, re.MULTILINE))
 
 RETURNED_CLASSES = (
     *(CallFuture, TxnBranch, LockContext, FairLockContext),
