@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import patch
 
 from ipc_suite import MappedDatabase, RecordFile
 
@@ -13,6 +14,7 @@ def write_files(directory: Path) -> None:
     ipc = directory / "ipc"
     ipc.mkdir()
     with (
+        patch("ipc_suite.mapped_database._boot_id", return_value=1),  # the same on every host
         RecordFile(ipc / "records", records=1, size=32) as records,
         MappedDatabase(ipc / "database", size=1) as database,
     ):

@@ -1,11 +1,13 @@
-"""The log and the snapshot that `make record` writes."""
+"""The log, the snapshot and the small files of a data directory that `make record` writes."""
 
 from __future__ import annotations
 
 import tempfile
+from contextlib import closing
 from pathlib import Path
 
 from kvstore._generated import raft
+from kvstore.storage import directory as small_files
 from kvstore.storage.segment_format import TERM, LogOwner, RecordKind, pack_batch
 from kvstore.storage.snapshots import SnapshotStore, snapshot_name
 from kvstore.storage.stored_log import SnapshotPoint
@@ -82,6 +84,20 @@ def write_snapshot(directory: Path) -> bytes:
     return (directory / snapshot_name(SNAPSHOT_POINT)).read_bytes()
 
 
+def write_small_files(directory: Path) -> str:
+    """Write the small files of a data directory, and return a line with the bytes of each."""
+    vfs = OsVfs()
+    small_files.write_identity(vfs, directory, small_files.DirectoryIdentity(bytes(range(16)), 2))
+    small_files.write_expected_log(vfs, directory, small_files.ExpectedLog(OWNER.cluster_id, 2))
+    small_files.write_newest_segment(vfs, directory, small_files.ExpectedLog(OWNER.cluster_id, 3))
+    with closing(small_files.NewestBatch(vfs, directory)) as newest_batch:
+        newest_batch.write(SEQUENCE)
+    small_files.write_last_led_term(vfs, directory, LAST_STATE.term)
+    small_files.write_shared_memory_id(vfs, directory, 7)
+    paths = [directory / name for name in small_files.FILE_NAMES if name != "lock"]
+    return "".join(f"{path.name}:{path.read_bytes().hex()}\n" for path in paths)
+
+
 def write_files(directory: Path) -> None:
     storage = directory / "storage"
     write_log(storage / "log")
@@ -89,4 +105,5 @@ def write_files(directory: Path) -> None:
     (storage / "batches.txt").write_text("".join(lines))
     with tempfile.TemporaryDirectory() as temporary:
         data = write_snapshot(Path(temporary))
+        (storage / "directory.txt").write_text(write_small_files(Path(temporary)))
     (storage / "snapshot.txt").write_text(f"{snapshot_name(SNAPSHOT_POINT)}:{data.hex()}\n")

@@ -1,7 +1,8 @@
 """Recorded logs and snapshots, which every later version must read.
 
 `storage/log` is a log, `storage/batches.txt` has a batch for each kind of record, and
-`storage/snapshot.txt` has the name and contents of a snapshot file.
+`storage/snapshot.txt` has the name and contents of a snapshot file. `storage/directory.txt` has the
+small files of a data directory.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from tests.recorded.storage import (
     entry,
     pack_batches,
     write_log,
+    write_small_files,
     write_snapshot,
 )
 from tests.recorded.versions import VERSIONS, for_each_version
@@ -77,6 +79,10 @@ def test_written_log_is_unchanged(tmp_path: Path) -> None:
     recorded = VERSIONS[-1] / "storage/log"
     expected = {path.name: path.read_bytes() for path in recorded.iterdir()}
     assert {path.name: path.read_bytes() for path in (tmp_path / "wal").iterdir()} == expected
+
+
+def test_written_small_files_are_unchanged(tmp_path: Path) -> None:
+    assert write_small_files(tmp_path) == (VERSIONS[-1] / "storage/directory.txt").read_text()
 
 
 def test_written_batches_are_unchanged() -> None:
