@@ -1,4 +1,5 @@
-# The checks and the core tests. The full suite needs root on Debian, and is run by .ci/run.
+# The checks and the core tests on Linux, and a smoke test on Windows and macOS. The full suite needs
+# root on Debian, and is run by .ci/run.
 name: CI
 
 on:
@@ -31,3 +32,22 @@ jobs:
       - run: make test
       - run: make check
         if: runner.arch == 'X64'
+
+  smoke:
+    name: Compiler and RPC with Python ${{ matrix.python }} on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 10
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [windows-latest, macos-latest]
+        python: ["3.11", "3.15"]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python -m pip install --constraint .ci/lock/demo.txt .
+      - run: python -W error tests/platforms/smoke.py
