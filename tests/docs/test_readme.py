@@ -78,7 +78,7 @@ def test_all_examples_with_rpcbind(user: dict[str, str]) -> None:
 @pytest.mark.slow
 def test_scaling_out(user: dict[str, str], tmp_path: Path) -> None:
     with EtcdCluster(tmp_path) as etcd, Terminal(["bash"], user) as terminal:
-        text = on_free_ports(section(README, "## Scaling out"), 9001)
+        text = on_free_ports(section(README, "## Keep the data in etcd"), 9001)
         (port,) = re.findall(r"--port=(\d+)", text)
         terminal.type(f"cd '{tmp_path}'; export KVD_NO_RPCBIND=true")
         follow_readme(terminal, re.sub(r"etcd1:\S+", etcd.endpoints[0], text))
