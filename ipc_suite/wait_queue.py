@@ -122,7 +122,7 @@ class WaitQueue:
         timeout: float | None,  # noqa: ASYNC109 (as in `enqueue`)
         max_slots: int,
     ) -> None:
-        """Do as `enqueue` does for a task, which may have `max_slots`. It stays during `block`."""
+        """Like `enqueue`, for a task. It may hold `max_slots` slots, each until `block` exits."""
         import asyncio
 
         from ipc_suite.task_lines import find_line

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from rpcgen_py.lowlevel import MemoryQuota
 
 TIMEOUT: Final = 1.0
-"""Seconds without any progress after which a response gets its memory, even if that evicts."""
+"""Seconds without progress until a response gets memory, even if that closes a connection."""
 
 _CHECK_INTERVAL: Final = 0.005
 
@@ -36,34 +36,34 @@ class MemoryQueue:
         self._quota = quota
         self._half_size = max_size // 2
         self._waiters: deque[_Waiter] = deque()
-        self._favourite: object = None
+        self._priority_owner: object = None
         """The owner of the response that may use the second half."""
         self._deadline = 0.0
 
     async def wait(self, owner: object, size: int, charge: Callable[[], None]) -> None:
         """Call `charge` once `owner` may have `size` more bytes, and then return."""
-        is_favourite = owner is self._favourite
-        if (is_favourite or not self._waiters) and self._try_grant(owner, size):
+        has_priority = owner is self._priority_owner
+        if (has_priority or not self._waiters) and self._try_grant(owner, size):
             charge()
             return
         waiter = _Waiter(asyncio.get_running_loop().create_future(), owner, size, charge)
         if not self._waiters:
             self._deadline = monotonic() + TIMEOUT
             asyncio.get_running_loop().call_soon(self._serve_waiters)
-        self._waiters.insert(0 if is_favourite else len(self._waiters), waiter)
+        self._waiters.insert(0 if has_priority else len(self._waiters), waiter)
         await waiter.future
 
     def release(self, owner: object) -> None:
         """Note that the response of `owner` no longer grows."""
-        if owner is self._favourite:
-            self._favourite = None
+        if owner is self._priority_owner:
+            self._priority_owner = None
 
     def _try_grant(self, owner: object, size: int, *, is_late: bool = False) -> bool:
         free_size = self._quota.free_size
         if size > free_size - self._half_size:
-            if not (is_late or (size <= free_size and self._favourite in (None, owner))):
+            if not (is_late or (size <= free_size and self._priority_owner in (None, owner))):
                 return False
-            self._favourite = owner
+            self._priority_owner = owner
         self._deadline = monotonic() + TIMEOUT
         return True
 

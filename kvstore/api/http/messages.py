@@ -23,10 +23,10 @@ WINDOW: Final = 65_535
 """Bytes of a body that a client may send before the handler reads them: HTTP/2's default."""
 
 SMALL_WINDOW: Final = 256
-"""The same while many bodies wait. Small calls still pass, and all streams together need little."""
+"""Replaces `WINDOW` while many bodies wait. It saves memory, and still fits a small call."""
 
 INPUT_STEP: Final = 4096
-"""Bytes of input to parse before the next look at the clock: up to 200 small requests."""
+"""Bytes to parse between two checks of the time slice: up to 200 small requests."""
 
 OUTPUT_STEP: Final = 256 << 10
 """Maximum number of bytes in one write."""

@@ -1,7 +1,8 @@
 """Requests, from their headers to the last byte of their response.
 
-A request has two ends, in either order. Its handler ends when it returns the response, or after it
-has been cancelled. The request is closed when the response has been sent, or the client has left.
+Two things end a request, and either may come first. Its handler ends when it returns the response,
+or after it has been cancelled. The request is closed when the response has been sent, or the client
+has left.
 """
 
 from __future__ import annotations
@@ -46,9 +47,9 @@ _HEADER_SIZE: Final = 160
 """Bytes that are charged for the objects of each header beyond the usual number."""
 
 _STREAM_SIZE: Final = 8192
-"""Bytes that are charged for the jobs of a stranger's stream.
+"""Bytes that are charged for the jobs of a stream that `admit` has not been called for.
 
-Callers do not pay them, because they may have a stream for each watch of the node.
+Admitted streams are free, because a client may have one for each watch of the node.
 """
 
 Handler: TypeAlias = "Callable[[HttpRequest], Coroutine[Any, Any, HttpResponse]]"
@@ -61,19 +62,19 @@ class Framing(Protocol):
     """True if the connection should be closed once `output` has returned everything."""
 
     def parse(self, data: bytearray) -> bool:
-        """Do a short step with the start of `data`, and remove it. Return False if none is due."""
+        """Parse and remove a small part of `data`. Return False if it cannot continue yet."""
 
     def end_input(self) -> None:
         """Finish after everything has been parsed, unless the client may expect a response."""
 
     def output(self) -> bytes:
-        """Return the next bytes to send. More may be due only if they are `OUTPUT_STEP` bytes."""
+        """Return the next bytes to send. Fewer than `OUTPUT_STEP` means that nothing is left."""
 
     def stop(self, refused_paths: frozenset[str]) -> None:
         """Finish after the open requests. Reject new ones for `refused_paths` at once."""
 
     def acknowledge(self, request: HttpRequest, size: int) -> None:
-        """Let the client send `size` more bytes, because so many have been read or discarded."""
+        """Let the client send `size` more bytes, to replace those that were read or discarded."""
 
     def widen(self, request: HttpRequest) -> None:
         """Let the client send `request.window` bytes."""
@@ -202,7 +203,8 @@ class HttpRequest:
     is_answered = False
     """True if the handler has ended."""
     is_closed = False
-    _is_reading = _is_caller = _is_invited = _has_large_body = _is_large = _is_behind = False
+    _is_reading = _is_admitted = _is_behind = False
+    _has_wide_window = _has_large_body = _is_large = False
     _size = _waiting_size = _call_size = _reserved_size = _unsent_size = 0
     _has_data: asyncio.Event | None = None
     _has_room: asyncio.Event | None = None
@@ -244,7 +246,7 @@ class HttpRequest:
                 self._widen(max_size + WINDOW)
             elif size >= self._requests.initial_window and self.window == WINDOW:
                 await share.invited_bodies.acquire()
-                self._is_invited = True
+                self._has_wide_window = True
                 self._widen(2 * WINDOW)  # half of it is lost if the initial window shrinks later
             else:
                 await self._wait_for_data()
@@ -284,8 +286,8 @@ class HttpRequest:
     # ------------------------------------------------------------------ for handlers: quotas
 
     def admit(self) -> None:
-        """Declare that the client has rights, so that strangers cannot evict its connection."""
-        self._is_caller = True
+        """Mark the client as authorized, so that unauthorized ones cannot evict its connection."""
+        self._is_admitted = True
         self._requests.share.count_callers(1)
 
     async def start_call(self) -> None:
@@ -298,8 +300,8 @@ class HttpRequest:
 
     def _stop_waiting(self) -> None:
         self._add_waiting_size(-self._waiting_size)
-        if self._is_invited:
-            self._is_invited = False
+        if self._has_wide_window:
+            self._has_wide_window = False
             self._requests.share.invited_bodies.release()
 
     async def spawn_call(
@@ -371,7 +373,7 @@ class HttpRequest:
         A client may read a stream as slowly as it likes, so respect `has_room`.
         """
         self.is_stream = True
-        if not self._is_caller:
+        if not self._is_admitted:
             self._add_size(_STREAM_SIZE)
         self.start_long_poll()
         if not self.is_closed:
@@ -399,7 +401,7 @@ class HttpRequest:
             await self._has_room.wait()
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], on_done: Callable[[Any], None]) -> Job:
-        """Run a coroutine beside the handler, at most until that ends.
+        """Run a coroutine concurrently with the handler, and cancel it when the handler ends.
 
         `on_done` gets its result or its exception.
         """
@@ -494,7 +496,7 @@ class HttpRequest:
         if self._waiting_size:
             self._stop_waiting()
         self._end_call()
-        if self._is_caller:
+        if self._is_admitted:
             requests.share.count_callers(-1)
         if isinstance(outcome, BaseException):
             outcome = self._error_response(outcome)

@@ -1,4 +1,4 @@
-"""An HTTP server, which accepts connections and tells their version of HTTP by the first bytes."""
+"""An HTTP server, which detects each connection's HTTP version from its first bytes."""
 
 from __future__ import annotations
 
@@ -122,8 +122,8 @@ class HttpServer:
     async def stop(self, grace: float = 0.0, refused_paths: frozenset[str] = frozenset()) -> None:
         """Stop accepting connections, and give current requests `grace` seconds to finish.
 
-        New requests over HTTP/2 are rejected when their connection closes, but those for
-        `refused_paths` at once.
+        New HTTP/2 requests for `refused_paths` are rejected immediately, and other new ones when
+        their connection closes.
         """
         self._tick_timer.cancel()
         for connection in tuple(self._connections):
