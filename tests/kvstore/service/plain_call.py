@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kvstore._generated import kv
-from kvstore.service.forwarding import AUTHORISED
+from kvstore.service.forwarding import AUTHORIZED
 from kvstore.service.in_process_calls import HEADER
 from rpcgen_py import Identity, Peer
 
@@ -16,8 +16,8 @@ from rpcgen_py import Identity, Peer
 class PlainCall:
     """A `CallContext`, and a `ReadCall`, that is never cancelled."""
 
-    peer: Peer = AUTHORISED.peer
-    identity: Identity = AUTHORISED
+    peer: Peer = AUTHORIZED.peer
+    identity: Identity = AUTHORIZED
     wait_deadline: float = 0.0
     deadline: float | None = None
     xid: int = 0
