@@ -14,7 +14,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final, cast
 
 from kvstore.api.http.messages import OUTPUT_STEP
-from kvstore.api.http.quotas import ConnectionShare
+from kvstore.api.http.quotas import ConnectionQuota
 from kvstore.api.http.requests import OpenRequests
 from rpcgen_py import rate_limited_logger
 from rpcgen_py.lowlevel import (
@@ -40,7 +40,7 @@ _RECEIVE_SIZE: Final = 32 << 10
 """Bytes to receive at once. A connection stops reading while it has as many to parse."""
 
 _LONG_BACKLOG: Final = 256
-_BACKLOG_PAUSE: Final = 8
+_BACKLOG_PAUSE_FACTOR: Final = 8
 """A look at more unsent responses than that is followed by a pause this many times as long."""
 
 
@@ -76,11 +76,11 @@ class HttpConnection(Receiver):
         self._has_input_ended = False
         self._has_output_ended = False
         self._is_stopping = False
-        self._is_backlog_fresh = False
+        self._is_backlog_throttled = False
         self._idle_since = monotonic()
         self._transferred_size = 0
         """The bytes that were received, or passed to the transport."""
-        self._slow_requests: list[HttpRequest] = []
+        self._transferring_requests: list[HttpRequest] = []
         """The requests that waited for the client at the last check of its progress."""
         self._checked_at, self._checked_size = -inf, 0
 
@@ -93,8 +93,8 @@ class HttpConnection(Receiver):
             self._transport.abort()
             return
         _, local_port, *_ = transport.get_extra_info("sockname")
-        share = ConnectionShare(self._quotas, peer, self.drop)
-        self._requests = OpenRequests(self._handler, peer, local_port, share, self.wake)
+        quota = ConnectionQuota(self._quotas, peer, self.drop)
+        self._requests = OpenRequests(self._handler, peer, local_port, quota, self.wake)
         self._connections.add(self)
         if self._input:
             self.wake()
@@ -128,7 +128,7 @@ class HttpConnection(Receiver):
     def connection_lost(self, exc: Exception | None) -> None:
         if self in self._connections:
             self._connections.remove(self)
-            self._requests.share.close()
+            self._requests.quota.close()
             self._end_output()
 
     # ------------------------------------------------------------------ turns
@@ -140,13 +140,13 @@ class HttpConnection(Receiver):
             self._wait_for_turn(self._take_turn)
 
     def defer_decryption(self, nbytes: int, callback: Callable[[], None]) -> bool:
-        if is_late := not self._quotas.turns.check_time():
+        if is_out_of_time := not self._quotas.turns.check_time():
             self._wait_for_turn(callback)
-        return is_late
+        return is_out_of_time
 
     def _wait_for_turn(self, callback: Callable[[], None]) -> None:
-        if self._requests.share.is_stranger:
-            self._quotas.wait_among_strangers(callback)
+        if self._requests.quota.is_untrusted:
+            self._quotas.wait_for_untrusted_turn(callback)
         else:
             self._quotas.turns.wait_for_turn(callback)
 
@@ -170,7 +170,7 @@ class HttpConnection(Receiver):
             if not self._has_input_ended:
                 transport.resume_reading()
         unsent_size = transport.get_write_buffer_size() if self._requests.is_writing_paused else 0
-        requests.share.update_sizes(
+        requests.quota.update_sizes(
             len(self._input) + requests.request_size,
             unsent_size + requests.unsent_size,
             is_congested=requests.is_congested,
@@ -217,7 +217,7 @@ class HttpConnection(Receiver):
                 transport.write(data)
             if has_more and (monotonic() >= deadline or transport.is_closing()):
                 break
-        if self._requests.backlog and not self._is_backlog_fresh:
+        if self._requests.backlog and not self._is_backlog_throttled:
             self._update_backlog()
         if framing.is_finished and not has_more:
             self._linger()
@@ -231,12 +231,12 @@ class HttpConnection(Receiver):
         start = monotonic()
         self._requests.update_backlog()
         if len(self._requests.backlog) > _LONG_BACKLOG:
-            self._is_backlog_fresh = True
-            pause = _BACKLOG_PAUSE * (monotonic() - start)
-            self._quotas.turns.loop.call_later(pause, self._expire_backlog)
+            self._is_backlog_throttled = True
+            pause = _BACKLOG_PAUSE_FACTOR * (monotonic() - start)
+            self._quotas.turns.loop.call_later(pause, self._end_backlog_throttle)
 
-    def _expire_backlog(self) -> None:
-        self._is_backlog_fresh = False
+    def _end_backlog_throttle(self) -> None:
+        self._is_backlog_throttled = False
         self.wake()
 
     # ------------------------------------------------------------------ the end
@@ -307,7 +307,9 @@ class HttpConnection(Receiver):
         if waiting:
             size = self._transferred_size - transport.get_write_buffer_size()
             size -= unacknowledged_bytes(transport.get_extra_info("socket"))
-            stalled = [r for r in self._slow_requests if r.is_transferring and not r.is_closed]
+            stalled = [
+                r for r in self._transferring_requests if r.is_transferring and not r.is_closed
+            ]
             if stalled and size - self._checked_size < MIN_PROGRESS:
                 log.info("%s sends or reads too slowly", requests.peer)
                 if self._requests.is_writing_paused:
@@ -317,4 +319,4 @@ class HttpConnection(Receiver):
                     requests.framing.abort(request)
                 self.wake()
             self._checked_size = size
-        self._slow_requests = waiting
+        self._transferring_requests = waiting

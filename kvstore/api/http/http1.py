@@ -33,7 +33,7 @@ class Http1:
         self._request: HttpRequest | None = None
         self._output: deque[bytes] = deque()
         self._output_size = 0
-        self._is_last = False
+        self._is_last_request = False
         """True if no request may follow the current one."""
         self._is_head = False
         """True if the current request has the method HEAD, even if it is invalid."""
@@ -61,7 +61,7 @@ class Http1:
         """Return whether the input can be parsed while `request` is open."""
         if request.is_complete and request.is_long_poll and data:
             data.clear()  # only a connection that reads notices when the client leaves
-            self._is_last = True
+            self._is_last_request = True
         return _needs_body(request)
 
     def _parse_event(self, data: bytearray) -> bool:
@@ -98,7 +98,7 @@ class Http1:
 
     def _reject(self, error: HttpError) -> None:
         """Answer a request that cannot be read to its end, and close the connection."""
-        self._is_last = self.is_finished = True
+        self._is_last_request = self.is_finished = True
         if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
             self._send_response(text_response(error.status, str(error)))
         self._requests.close_all()
@@ -121,7 +121,7 @@ class Http1:
     # ------------------------------------------------------------------ responses
 
     def start_stream(self, request: HttpRequest, content_type: str) -> None:
-        self._is_last = True
+        self._is_last_request = True
         headers = {"X-Accel-Buffering": "no"}  # or nginx holds back the parts
         self._send_head(HttpResponse(content_type, b"", headers=headers), is_stream=True)
 
@@ -129,7 +129,7 @@ class Http1:
         self._send_event(h11.Data(data=data))  # some clients need each part in a chunk of its own
 
     def respond(self, request: HttpRequest, response: HttpResponse) -> None:
-        self._is_last |= not request.is_complete
+        self._is_last_request |= not request.is_complete
         if request.is_stream:
             if response.body:
                 self.send(request, response.body)
@@ -145,7 +145,7 @@ class Http1:
 
     def _send_head(self, response: HttpResponse, *, is_stream: bool) -> None:
         fields = response.fields(is_stream=is_stream)
-        if self._is_last:
+        if self._is_last_request:
             fields.append((b"connection", b"close"))
         # Some clients expect the usual spelling, although names are case-insensitive.
         headers = [(name.title(), value) for name, value in fields]
@@ -177,7 +177,9 @@ class Http1:
         """Close a request that has been answered, and go on with the next one."""
         request.close()
         self._request, self._is_head = None, False
-        if self._is_last or not (self._http.our_state is self._http.their_state is h11.DONE):
+        if self._is_last_request or not (
+            self._http.our_state is self._http.their_state is h11.DONE
+        ):
             self.is_finished = True
         else:
             self._http.start_next_cycle()
@@ -192,7 +194,7 @@ class Http1:
         request.close()
 
     def stop(self, refused_paths: frozenset[str]) -> None:
-        self._is_last = True
+        self._is_last_request = True
         self.is_finished |= self._request is None
 
     def close(self) -> None:

@@ -151,7 +151,7 @@ class Http2:
         window for the connection could fill up with parts of bodies, so that none would ever end.
         """
         requests = self._requests
-        max_size = requests.share.quotas.request_memory.free_size // WAITING_DIVISOR
+        max_size = requests.quota.server.request_memory.free_size // WAITING_DIVISOR
         if requests.initial_window == SMALL_WINDOW:
             max_size //= 2
         window = SMALL_WINDOW if requests.waiting_size > max_size else WINDOW

@@ -58,10 +58,10 @@ class MemoryQueue:
         if owner is self._priority_owner:
             self._priority_owner = None
 
-    def _try_grant(self, owner: object, size: int, *, is_late: bool = False) -> bool:
+    def _try_grant(self, owner: object, size: int, *, has_timed_out: bool = False) -> bool:
         free_size = self._quota.free_size
         if size > free_size - self._half_size:
-            if not (is_late or (size <= free_size and self._priority_owner in (None, owner))):
+            if not (has_timed_out or (size <= free_size and self._priority_owner in (None, owner))):
                 return False
             self._priority_owner = owner
         self._deadline = monotonic() + TIMEOUT
@@ -71,7 +71,7 @@ class MemoryQueue:
         while self._waiters:
             future, owner, size, charge = self._waiters[0]
             if not future.cancelled():
-                if not self._try_grant(owner, size, is_late=monotonic() >= self._deadline):
+                if not self._try_grant(owner, size, has_timed_out=monotonic() >= self._deadline):
                     future.get_loop().call_later(_CHECK_INTERVAL, self._serve_waiters)
                     return
                 future.set_result(None)

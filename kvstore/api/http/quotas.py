@@ -1,7 +1,7 @@
 """The time, memory and calls that all connections of an HTTP server share.
 
 The rules are those of the RPC server, so `AsyncServer` explains the limits. There is one more: a
-connection is a stranger until a handler admits one of its requests. All strangers together get the
+connection is a stranger until a handler admits one of its requests. All untrusted together get the
 turns of one connection, and have a memory quota of their own. So they can evict only each other.
 """
 
@@ -30,19 +30,19 @@ MAX_LARGE_REQUESTS: Final = 4
 They count separately. A body waits for a call to end, which may first have to build its response.
 """
 
-MAX_INVITED_BODIES: Final = 32
+MAX_WIDE_WINDOWS: Final = 32
 """Maximum number of bodies that a connection with small windows asks for at a time."""
 
-STRANGER_DIVISOR: Final = 4
-"""The memory quota of strangers is smaller than the others by this factor."""
+UNTRUSTED_DIVISOR: Final = 4
+"""The memory quota of untrusted is smaller than the others by this factor."""
 
 RESERVED_CONNECTIONS: Final = 128
-"""Connections that a full server leaves to strangers: new clients and health checks.
+"""Connections that a full server leaves to untrusted: new clients and health checks.
 
 Otherwise each new connection would evict the one before it.
 """
 
-_Group: TypeAlias = "dict[ConnectionShare, None]"
+_Group: TypeAlias = "dict[ConnectionQuota, None]"
 
 
 class ServerQuotas:
@@ -55,31 +55,33 @@ class ServerQuotas:
         self.small_call = limits.small_call
         self.on_limit = on_limit
         self.turns = TurnScheduler(asyncio.get_running_loop())
-        self.request_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
+        self.request_memory = MemoryQuota[ConnectionQuota](limits.max_buffered)
         """The memory of open requests, except for calls in progress."""
-        self.response_memory = MemoryQuota[ConnectionShare](limits.max_buffered)
+        self.response_memory = MemoryQuota[ConnectionQuota](limits.max_buffered)
         """The memory of responses that are being built, or have not been sent."""
         self.memory_queue = MemoryQueue(self.response_memory, limits.max_buffered)
-        self.stranger_memory = MemoryQuota[ConnectionShare](limits.max_buffered // STRANGER_DIVISOR)
-        """The memory of the requests and responses of strangers."""
+        self.untrusted_memory = MemoryQuota[ConnectionQuota](
+            limits.max_buffered // UNTRUSTED_DIVISOR
+        )
+        """The memory of the requests and responses of untrusted."""
         # Each connection is in one of these groups, behind those that have been in it for longer.
-        self.strangers: _Group = {}
+        self.untrusted: _Group = {}
         self.idle: _Group = {}
         self.busy: _Group = {}
         """The connections with admitted requests, which may be long polls."""
         self.job_count = 0
         self._max_calls = max_calls
         self._call_count = self._call_size = 0
-        self._stranger_queue: deque[Callable[[], None]] = deque()
+        self._untrusted_queue: deque[Callable[[], None]] = deque()
 
-    def wait_among_strangers(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once, in the turn that all strangers share."""
-        self._stranger_queue.append(callback)
-        if len(self._stranger_queue) == 1:
-            self.turns.wait_for_turn(self._serve_strangers)
+    def wait_for_untrusted_turn(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once, in the turn that all untrusted share."""
+        self._untrusted_queue.append(callback)
+        if len(self._untrusted_queue) == 1:
+            self.turns.wait_for_turn(self._serve_untrusted)
 
-    def _serve_strangers(self) -> None:
-        queue, deadline = self._stranger_queue, monotonic() + TIME_SLICE
+    def _serve_untrusted(self) -> None:
+        queue, deadline = self._untrusted_queue, monotonic() + TIME_SLICE
         try:
             while queue and monotonic() < deadline:
                 try:
@@ -88,15 +90,15 @@ class ServerQuotas:
                     queue.popleft()
         finally:
             if queue:
-                self.turns.wait_for_turn(self._serve_strangers)
+                self.turns.wait_for_turn(self._serve_untrusted)
 
     def make_room(self) -> None:
         """Close a connection if there is no room for another one."""
-        strangers, idle, busy = self.strangers, self.idle, self.busy
+        untrusted, idle, busy = self.untrusted, self.idle, self.busy
         max_connections = self.limits.max_connections
-        if len(strangers) + len(idle) + len(busy) >= max_connections:
-            has_spare = len(strangers) > min(RESERVED_CONNECTIONS, max_connections // 4)
-            group = strangers if has_spare else idle or busy or strangers
+        if len(untrusted) + len(idle) + len(busy) >= max_connections:
+            exceeds_reserve = len(untrusted) > min(RESERVED_CONNECTIONS, max_connections // 4)
+            group = untrusted if exceeds_reserve else idle or busy or untrusted
             next(iter(group)).evict("connections")
 
     def count_calls(self, count: int, size: int) -> None:
@@ -124,28 +126,28 @@ class ServerQuotas:
         return "calls" if self._call_count >= self._max_calls + extra_calls else None
 
 
-class ConnectionShare:
+class ConnectionQuota:
     """One connection's share of the quotas. `drop` closes the connection at once."""
 
-    def __init__(self, quotas: ServerQuotas, peer: Peer, drop: Callable[[], None]) -> None:
-        self.quotas = quotas
+    def __init__(self, server: ServerQuotas, peer: Peer, drop: Callable[[], None]) -> None:
+        self.server = server
         self.large_bodies = asyncio.Semaphore(MAX_LARGE_REQUESTS)
-        self.invited_bodies = asyncio.Semaphore(MAX_INVITED_BODIES)
+        self.wide_windows = asyncio.Semaphore(MAX_WIDE_WINDOWS)
         self.large_responses = asyncio.Semaphore(MAX_LARGE_REQUESTS)
-        self.is_stranger = True
+        self.is_untrusted = True
         self._request_size = self._unsent_size = self._reserved_size = 0
         self._peer = peer
         self._drop = drop
         self._call_count = self._call_size = 0
-        self._caller_count = 0
+        self._admitted_count = 0
         """The number of admitted requests whose handlers have not ended."""
         self._waiters: deque[tuple[asyncio.Future[None], int]] = deque()
         self._is_waiting_for_room = False
         self._is_charged = False
         self._is_congested = False
         self._is_closed = False
-        quotas.make_room()
-        self._group = quotas.strangers
+        server.make_room()
+        self._group = server.untrusted
         self._group[self] = None
 
     def close(self) -> None:
@@ -158,7 +160,7 @@ class ConnectionShare:
     def evict(self, limit: LimitName) -> None:
         """Close the connection, because the server has reached a limit."""
         log.info("%s is evicted at the limit of %s", self._peer, limit)
-        self.quotas.on_limit(limit)
+        self.server.on_limit(limit)
         self.close()
         self._drop()
 
@@ -177,7 +179,7 @@ class ConnectionShare:
     def _set_congested(self, *, is_congested: bool) -> None:
         sign = self._is_congested - is_congested  # -1 removes the calls from the server's count
         self._is_congested = is_congested
-        self.quotas.count_calls(sign * self._call_count, sign * self._call_size)
+        self.server.count_calls(sign * self._call_count, sign * self._call_size)
         self._start_waiting_calls()
 
     def reserve(self, size: int) -> None:
@@ -188,31 +190,31 @@ class ConnectionShare:
     def _charge(self, request_size: int, response_size: int) -> None:
         """Set the bytes that the connection holds. A full quota evicts its largest holder.
 
-        Except for strangers, a small amount is free, so that small calls always have room.
+        Except for untrusted, a small amount is free, so that small calls always have room.
         """
-        if self.is_stranger:
+        if self.is_untrusted:
             size = 0 if self._is_closed else request_size + response_size
-            if largest := self.quotas.stranger_memory.update(self, size):
+            if largest := self.server.untrusted_memory.update(self, size):
                 largest.evict("incomplete_call_bytes")
             return
-        small = self.quotas.small_call
+        small = self.server.small_call
         is_large = request_size > small or response_size > small
         if (is_large or self._is_charged) and not self._is_closed:
             self._is_charged = is_large
             size = max(request_size - small, 0)
-            if largest := self.quotas.request_memory.update(self, size):
+            if largest := self.server.request_memory.update(self, size):
                 largest.evict("incomplete_call_bytes")
             size = 0 if self._is_closed else max(response_size - small, 0)
-            if largest := self.quotas.response_memory.update(self, size):
+            if largest := self.server.response_memory.update(self, size):
                 largest.evict("unread_reply_bytes")
 
-    def count_callers(self, count: int) -> None:
+    def count_admitted(self, count: int) -> None:
         """Add admitted requests, or remove them if `count` is negative."""
-        if self.is_stranger:
+        if self.is_untrusted:
             self._charge(0, 0)
-            self.is_stranger = False
-        self._caller_count += count
-        group = self.quotas.busy if self._caller_count else self.quotas.idle
+            self.is_untrusted = False
+        self._admitted_count += count
+        group = self.server.busy if self._admitted_count else self.server.idle
         if group is not self._group and not self._is_closed:
             group[self] = self._group.pop(self)
             self._group = group
@@ -226,7 +228,7 @@ class ConnectionShare:
 
     async def wait_to_start_call(self, size: int) -> None:
         """Wait until there is room for a call, and count it."""
-        waiter = self.quotas.turns.loop.create_future()
+        waiter = self.server.turns.loop.create_future()
         self._waiters.append((waiter, size))
         self._start_waiting_calls()
         try:
@@ -247,14 +249,14 @@ class ConnectionShare:
         self._call_count += count
         self._call_size += size
         if not self._is_congested:
-            self.quotas.count_calls(count, size)
+            self.server.count_calls(count, size)
 
     def _reached_limit(self, size: int) -> LimitName | None:
-        quotas = self.quotas
-        if self._call_count >= quotas.limits.max_queued:
+        server = self.server
+        if self._call_count >= server.limits.max_queued:
             return "calls_per_connection"
-        if quotas.turns.is_full:
-            return quotas.reached_limit(size, is_first=not self._call_count)
+        if server.turns.is_full:
+            return server.reached_limit(size, is_first=not self._call_count)
         return None
 
     def _start_waiting_calls(self) -> None:
@@ -262,10 +264,10 @@ class ConnectionShare:
             waiter, size = self._waiters[0]
             if not waiter.cancelled():
                 if limit := self._reached_limit(size):
-                    self.quotas.on_limit(limit)
-                    if self.quotas.turns.is_full and not self._is_waiting_for_room:
+                    self.server.on_limit(limit)
+                    if self.server.turns.is_full and not self._is_waiting_for_room:
                         self._is_waiting_for_room = True
-                        self.quotas.turns.wait_for_room(self._on_room)
+                        self.server.turns.wait_for_room(self._on_room)
                     return
                 self._count_calls(1, size)
                 waiter.set_result(None)

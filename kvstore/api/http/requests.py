@@ -25,7 +25,7 @@ from rpcgen_py.lowlevel import SMALL_CALL
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-    from kvstore.api.http.quotas import ConnectionShare
+    from kvstore.api.http.quotas import ConnectionQuota
     from rpcgen_py import Peer
 
 log = rate_limited_logger(__name__)
@@ -42,7 +42,7 @@ MAX_BURST: Final = 1 << 20
 _REQUEST_SIZE: Final = 4096
 """Bytes that are charged for the objects of each request."""
 
-_USUAL_HEADERS: Final = 16
+_FREE_HEADERS: Final = 16
 _HEADER_SIZE: Final = 160
 """Bytes that are charged for the objects of each header beyond the usual number."""
 
@@ -111,13 +111,13 @@ class OpenRequests:
         handler: Handler,
         peer: Peer,
         local_port: int,
-        share: ConnectionShare,
+        quota: ConnectionQuota,
         wake: Callable[[], None],
     ) -> None:
         self.handler = handler
         self.peer = peer
         self.local_port = local_port
-        self.share = share
+        self.quota = quota
         self.wake = wake
         self.by_id: dict[int, HttpRequest] = {}
         self.jobs: deque[Job] = deque()
@@ -140,8 +140,8 @@ class OpenRequests:
         """Start to handle a request whose headers have `size` bytes."""
         request = self.by_id[request_id] = HttpRequest(self, request_id, method, target, headers)
         self.was_used = True
-        if len(headers) > _USUAL_HEADERS:
-            size += (len(headers) - _USUAL_HEADERS) * _HEADER_SIZE
+        if len(headers) > _FREE_HEADERS:
+            size += (len(headers) - _FREE_HEADERS) * _HEADER_SIZE
         request.start(self.handler(request), _REQUEST_SIZE + size)
         return request
 
@@ -206,8 +206,8 @@ class HttpRequest:
     _is_reading = _is_admitted = _is_behind = False
     _has_wide_window = _has_large_body = _is_large = False
     _size = _waiting_size = _call_size = _reserved_size = _unsent_size = 0
-    _has_data: asyncio.Event | None = None
-    _has_room: asyncio.Event | None = None
+    _data_event: asyncio.Event | None = None
+    _room_event: asyncio.Event | None = None
     _handler: Job
 
     def __init__(
@@ -239,13 +239,13 @@ class HttpRequest:
         """Return the whole body. Raises `HttpError` if it has more than `max_size` bytes."""
         while not self.is_complete and len(self.buffer) <= max_size:
             self._is_reading = True
-            share, size = self._requests.share, len(self.buffer)
+            quota, size = self._requests.quota, len(self.buffer)
             if size > WINDOW // 2 and not self._has_large_body:
-                await share.large_bodies.acquire()
+                await quota.large_bodies.acquire()
                 self._has_large_body = True
                 self._widen(max_size + WINDOW)
             elif size >= self._requests.initial_window and self.window == WINDOW:
-                await share.invited_bodies.acquire()
+                await quota.wide_windows.acquire()
                 self._has_wide_window = True
                 self._widen(2 * WINDOW)  # half of it is lost if the initial window shrinks later
             else:
@@ -274,8 +274,8 @@ class HttpRequest:
         self._requests.framing.widen(self)
 
     async def _wait_for_data(self) -> None:
-        self._has_data = asyncio.Event()
-        await self._has_data.wait()
+        self._data_event = asyncio.Event()
+        await self._data_event.wait()
 
     def _take_buffer(self) -> bytearray:
         data, self.buffer = self.buffer, bytearray()
@@ -288,13 +288,13 @@ class HttpRequest:
     def admit(self) -> None:
         """Mark the client as authorized, so that unauthorized ones cannot evict its connection."""
         self._is_admitted = True
-        self._requests.share.count_callers(1)
+        self._requests.quota.count_admitted(1)
 
     async def start_call(self) -> None:
         """Wait until the server has room for this call. It counts until the handler ends."""
-        share, size = self._requests.share, self._size
-        if not share.try_start_call(size):
-            await share.wait_to_start_call(size)
+        quota, size = self._requests.quota, self._size
+        if not quota.try_start_call(size):
+            await quota.wait_to_start_call(size)
         self._call_size = size
         self._stop_waiting()
 
@@ -302,20 +302,20 @@ class HttpRequest:
         self._add_waiting_size(-self._waiting_size)
         if self._has_wide_window:
             self._has_wide_window = False
-            self._requests.share.invited_bodies.release()
+            self._requests.quota.wide_windows.release()
 
     async def spawn_call(
         self, call: Callable[[], Coroutine[Any, Any, Any]], on_done: Callable[[Any], None]
     ) -> None:
         """Wait for room as `start_call` does, and then `spawn` one of the calls of a stream."""
-        share = self._requests.share
+        quota = self._requests.quota
 
         def end_call(outcome: Any) -> None:
-            share.end_call(0)
+            quota.end_call(0)
             on_done(outcome)
 
-        if not share.try_start_call(0):
-            await share.wait_to_start_call(0)
+        if not quota.try_start_call(0):
+            await quota.wait_to_start_call(0)
         self.spawn(call(), end_call)
 
     def start_long_poll(self) -> None:
@@ -326,9 +326,9 @@ class HttpRequest:
     def _end_call(self) -> None:
         if self._has_large_body:
             self._has_large_body = False
-            self._requests.share.large_bodies.release()
+            self._requests.quota.large_bodies.release()
         if self._call_size:
-            self._requests.share.end_call(self._call_size)
+            self._requests.quota.end_call(self._call_size)
             self._call_size = 0
 
     async def reserve(self, size: int) -> None:
@@ -336,7 +336,7 @@ class HttpRequest:
         total_size = self._reserved_size + size
         if total_size > SMALL_CALL:
             await self._become_large()
-            queue = self._requests.share.quotas.memory_queue
+            queue = self._requests.quota.server.memory_queue
             await queue.wait(self, size, partial(self.hold, total_size))
         else:
             self.hold(total_size)
@@ -346,15 +346,15 @@ class HttpRequest:
         if self.is_answered:
             return
         difference, self._reserved_size = size - self._reserved_size, size
-        self._requests.share.reserve(difference)
+        self._requests.quota.reserve(difference)
         if self._is_large and not size:
             self._is_large = False
-            self._requests.share.large_responses.release()
-            self._requests.share.quotas.memory_queue.release(self)
+            self._requests.quota.large_responses.release()
+            self._requests.quota.server.memory_queue.release(self)
 
     async def _become_large(self) -> None:
         if not self._is_large:
-            await self._requests.share.large_responses.acquire()
+            await self._requests.quota.large_responses.acquire()
             self._is_large = True
 
     def _add_size(self, size: int) -> None:
@@ -397,8 +397,8 @@ class HttpRequest:
         """Wait until `has_room` is true."""
         while not (self.has_room or self.is_closed):
             self._requests.backlog.add(self)
-            self._has_room = self._has_room or asyncio.Event()
-            await self._has_room.wait()
+            self._room_event = self._room_event or asyncio.Event()
+            await self._room_event.wait()
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], on_done: Callable[[Any], None]) -> Job:
         """Run a coroutine concurrently with the handler, and cancel it when the handler ends.
@@ -434,8 +434,8 @@ class HttpRequest:
 
     def wake_reader(self) -> None:
         """Resume the handler if it waits for the body."""
-        if self._has_data is not None:
-            self._has_data.set()
+        if self._data_event is not None:
+            self._data_event.set()
 
     @property
     def is_transferring(self) -> bool:
@@ -449,9 +449,9 @@ class HttpRequest:
         if self.has_room:
             if not size:
                 self._requests.backlog.discard(self)
-            if self._has_room is not None:
-                self._has_room.set()
-                self._has_room = None
+            if self._room_event is not None:
+                self._room_event.set()
+                self._room_event = None
 
     def close(self) -> None:
         """End the request: its response has been sent, or can no longer be sent."""
@@ -474,12 +474,12 @@ class HttpRequest:
     ) -> Job:
         job = Job(coroutine, self._requests.schedule, on_done)
         self._jobs.add(job)
-        self._requests.share.quotas.job_count += 1
+        self._requests.quota.server.job_count += 1
         return job
 
     def _end_job(self, job: Job) -> None:
         self._jobs.remove(job)
-        self._requests.share.quotas.job_count -= 1
+        self._requests.quota.server.job_count -= 1
 
     def _end_handler(self, job: Job, outcome: HttpResponse | BaseException) -> None:
         """Release what the handler has held, and send its response."""
@@ -497,7 +497,7 @@ class HttpRequest:
             self._stop_waiting()
         self._end_call()
         if self._is_admitted:
-            requests.share.count_callers(-1)
+            requests.quota.count_admitted(-1)
         if isinstance(outcome, BaseException):
             outcome = self._error_response(outcome)
         self._add_size((0 if self.is_closed else _REQUEST_SIZE) - self._size)

@@ -95,7 +95,7 @@ class HttpServer:
                 lambda _: accept_tls(tls, b"", is_rpc=False),
                 self._handshakes,
                 new_connection,
-                self.quotas.wait_among_strangers,
+                self.quotas.wait_for_untrusted_turn,
             )
         listeners = await asyncio.to_thread(bind, address)
         for listener in listeners:

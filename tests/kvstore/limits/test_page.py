@@ -95,7 +95,7 @@ def test_http_port_has_the_numbers_of_the_code() -> None:
         MIN_PROGRESS,
         limits.send_timeout,
         requests.MAX_BACKLOG,
-        rpc_server.MAX_BYTES // quotas.STRANGER_DIVISOR,
+        rpc_server.MAX_BYTES // quotas.UNTRUSTED_DIVISOR,
         quotas.RESERVED_CONNECTIONS,
     )
 

@@ -53,9 +53,9 @@ async def serving(
 def holds_nothing(server: HttpServer) -> bool:
     """Return whether a server has no connections, jobs or calls, and has charged no memory."""
     quotas = server.quotas
-    memory = quotas.request_memory, quotas.response_memory, quotas.stranger_memory
+    memory = quotas.request_memory, quotas.response_memory, quotas.untrusted_memory
     sizes = quotas._call_count, quotas._call_size, *(quota._total for quota in memory)  # noqa: SLF001
-    return not any((quotas.strangers, quotas.idle, quotas.busy, quotas.job_count, *sizes))
+    return not any((quotas.untrusted, quotas.idle, quotas.busy, quotas.job_count, *sizes))
 
 
 class Response(NamedTuple):

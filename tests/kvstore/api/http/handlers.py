@@ -10,8 +10,8 @@ from tests.kvstore.cluster import eventually
 
 
 async def echo(request: HttpRequest) -> HttpResponse:
-    """Return the method, path and body of a request. Admit it, unless its query is `stranger`."""
-    if request.query != "stranger":
+    """Return the method, path and body of a request. Admit it, unless its query is `untrusted`."""
+    if request.query != "untrusted":
         request.admit()
     body = bytes(await request.read(MAX_BODY))
     return HttpResponse("text/plain", f"{request.method} {request.path} ".encode() + body)

@@ -48,7 +48,7 @@ def traced_memory() -> Iterator[Callable[[], int]]:
 
 
 async def probe(port: int) -> int:
-    return (await exchange(port, "GET /echo?stranger HTTP/1.1", "Connection: close")).status
+    return (await exchange(port, "GET /echo?untrusted HTTP/1.1", "Connection: close")).status
 
 
 # ---------------------------------------------------------------------- time
@@ -60,7 +60,7 @@ async def test_slow_decryption_does_not_stall_loop(monkeypatch: pytest.MonkeyPat
     context = ssl.create_default_context(cafile=authority().file)
     context.verify_flags = ssl.VERIFY_DEFAULT
     context.load_cert_chain(authority().client.cert, authority().client.key)
-    request = b"HEAD /echo?stranger HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    request = b"HEAD /echo?untrusted HTTP/1.1\r\nHost: localhost\r\n\r\n"
     async with serving(echo, TlsContexts(authority().server, server_side=True)) as port:
         peers = [await asyncio.open_connection("localhost", port, ssl=context) for _ in range(30)]
         for reader, writer in peers:
@@ -97,7 +97,7 @@ async def test_all_connections_share_the_time_of_an_iteration() -> None:
 
 
 @pytest.mark.timed
-async def test_strangers_share_the_turns_of_one_connection() -> None:
+async def test_untrusted_clients_share_the_turns_of_one_connection() -> None:
     paths = []
 
     async def handler(request: HttpRequest) -> HttpResponse:
@@ -106,12 +106,12 @@ async def test_strangers_share_the_turns_of_one_connection() -> None:
         return await echo(request)
 
     async with LoopbackServer(handler) as server, AsyncExitStack() as stack:
-        *strangers, caller = [
+        *untrusted_clients, caller = [
             await stack.enter_async_context(connect_http2(server.port)) for _ in range(31)
         ]
         assert await is_served(caller)
-        for stranger in strangers:
-            stranger.request("/?stranger")
+        for untrusted_client in untrusted_clients:
+            untrusted_client.request("/?untrusted")
         assert await is_served(caller, "/again")
     assert paths.index("/again") < 15
 
@@ -201,17 +201,17 @@ async def test_largest_holder_of_unfinished_bodies_is_evicted() -> None:
         await eventually(lambda: holds_nothing(server))
 
 
-async def test_strangers_evict_only_each_other() -> None:
+async def test_untrusted_clients_evict_only_each_other() -> None:
     async with LoopbackServer(echo, max_buffered=MIB) as server, AsyncExitStack() as stack:
         client = await stack.enter_async_context(connect_http2(server.port))
         stream_id = client.request("/", body=None)
         await client.upload(stream_id, bytes(MIB // 2), is_last=False)
         for _ in range(30):
-            stranger = await stack.enter_async_context(connect_http2(server.port))
+            untrusted_client = await stack.enter_async_context(connect_http2(server.port))
             for _ in range(20):
-                stranger.request("/?stranger", body=None)
+                untrusted_client.request("/?untrusted", body=None)
             with suppress(ConnectionError):
-                await stranger.ping()
+                await untrusted_client.ping()
         assert server.reached["incomplete_call_bytes"] >= 25
         assert await probe(server.port) == 200
         await client.upload(stream_id, b"end")
@@ -219,7 +219,9 @@ async def test_strangers_evict_only_each_other() -> None:
 
 
 @pytest.mark.parametrize(("path", "header_count"), [("/stream", 0), ("/", 120)])
-async def test_strangers_pay_for_streams_and_short_headers(path: str, header_count: int) -> None:
+async def test_untrusted_clients_pay_for_streams_and_short_headers(
+    path: str, header_count: int
+) -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
         if request.path == "/stream":
             request.start_stream("text/plain")
@@ -446,9 +448,9 @@ async def test_flood_of_connections_evicts_no_caller() -> None:
         for caller in callers[1:]:
             await caller.read(caller.request("/"), 3)
         for _ in range(20):
-            stranger = await stack.enter_async_context(connect_http2(server.port))
-            stranger.request("/echo?stranger", body=None)
-            await stranger.ping()
+            untrusted_client = await stack.enter_async_context(connect_http2(server.port))
+            untrusted_client.request("/echo?untrusted", body=None)
+            await untrusted_client.ping()
         assert await probe(server.port) == 200
         assert server.reached == {"connections": 18}
         for caller in callers:
