@@ -174,7 +174,7 @@ class ApiCall(NamedTuple):
         """Return the context of a request. Raises `ApiError` if its client may not call."""
         if self.needs_rights:
             context = access.admit(request.peer, request.headers, token)
-            request.admit()
+            request.quota.admit()
         else:
             context = access.admit_without_rights(request.peer, request.headers)
         context.request = request
@@ -187,7 +187,7 @@ class ApiCall(NamedTuple):
         except HttpError:  # gRPC clients would report only the number of the status
             raise error_for_code(kv.KV_TOO_LARGE) from None
         if self.needs_rights:
-            await request.start_call()
+            await request.quota.start_call()
         return body
 
 

@@ -145,7 +145,7 @@ class _JsonStream(ResponseStream):
 
     async def write(self, packed: bytes) -> None:
         text = await _encode(self._message_type.FromString(packed), self._request)
-        self._request.hold(0)
+        self._request.quota.hold(0)
         self._request.send(b'{"result":%b}\n' % text)
 
 
@@ -260,12 +260,12 @@ def _parse_scalar(field: Any, value: Any) -> Any:
 async def _encode(message: Any, request: HttpRequest) -> bytes:
     """Return a message in JSON, without fields that have their default value."""
     if isinstance(message, PackedMessage):
-        request.hold(sum(map(len, message.parts)) * 3 // 2)
+        request.quota.hold(sum(map(len, message.parts)) * 3 // 2)
         return msgspec.json.encode(await _merged_fields(message))
     size = message.ByteSize()
     if size <= _SMALL_RESPONSE:
         return msgspec.json.encode(_message_fields(message))
-    request.hold(size * 3 // 2)
+    request.quota.hold(size * 3 // 2)
     return msgspec.json.encode(await _fields_in_steps(message))
 
 

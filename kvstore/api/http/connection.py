@@ -171,7 +171,7 @@ class HttpConnection(Receiver):
                 transport.resume_reading()
         unsent_size = transport.get_write_buffer_size() if self._requests.is_writing_paused else 0
         requests.quota.update_sizes(
-            len(self._input) + requests.request_size,
+            len(self._input),
             unsent_size + requests.unsent_size,
             is_congested=requests.is_congested,
         )

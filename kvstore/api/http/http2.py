@@ -154,7 +154,7 @@ class Http2:
         max_size = requests.quota.server.request_memory.free_size // WAITING_DIVISOR
         if requests.initial_window == SMALL_WINDOW:
             max_size //= 2
-        window = SMALL_WINDOW if requests.waiting_size > max_size else WINDOW
+        window = SMALL_WINDOW if requests.quota.waiting_size > max_size else WINDOW
         # One change at a time, as libnghttp2 stores each until the client acknowledges it.
         if window != requests.initial_window and not (
             self._unacknowledged_settings or self.is_finished

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from kvstore.api.http.memory_queue import MemoryQueue
 from rpcgen_py import rate_limited_logger
-from rpcgen_py.lowlevel import TIME_SLICE, MemoryQuota, TurnScheduler
+from rpcgen_py.lowlevel import SMALL_CALL, TIME_SLICE, MemoryQuota, TurnScheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -135,7 +136,13 @@ class ConnectionQuota:
         self.wide_windows = asyncio.Semaphore(MAX_WIDE_WINDOWS)
         self.large_responses = asyncio.Semaphore(MAX_LARGE_REQUESTS)
         self.is_untrusted = True
-        self._request_size = self._unsent_size = self._reserved_size = 0
+        self.request_size = 0
+        """The sum of `RequestQuota.size` over the connection's requests."""
+        self.waiting_size = 0
+        """The sum of `RequestQuota.waiting_size` over the connection's requests."""
+        # `reserve` runs between two calls of `update_sizes`, and reuses the sizes from the last.
+        self._charged_request_size = self._unsent_size = 0
+        self._reserved_size = 0
         self._peer = peer
         self._drop = drop
         self._call_count = self._call_size = 0
@@ -164,7 +171,7 @@ class ConnectionQuota:
         self.close()
         self._drop()
 
-    def update_sizes(self, request_size: int, unsent_size: int, *, is_congested: bool) -> None:
+    def update_sizes(self, input_size: int, unsent_size: int, *, is_congested: bool) -> None:
         """Set the bytes of the open requests, and of their unsent responses.
 
         The calls of a congested connection cannot end until its client reads. They must not keep
@@ -172,9 +179,10 @@ class ConnectionQuota:
         """
         if is_congested != self._is_congested:
             self._set_congested(is_congested=is_congested)
-        self._request_size = request_size - (0 if is_congested else self._call_size)
+        call_size = 0 if is_congested else self._call_size
+        self._charged_request_size = input_size + self.request_size - call_size
         self._unsent_size = unsent_size
-        self._charge(self._request_size, unsent_size + self._reserved_size)
+        self._charge(self._charged_request_size, unsent_size + self._reserved_size)
 
     def _set_congested(self, *, is_congested: bool) -> None:
         sign = self._is_congested - is_congested  # -1 removes the calls from the server's count
@@ -185,7 +193,7 @@ class ConnectionQuota:
     def reserve(self, size: int) -> None:
         """Add the bytes of responses that are being built, or remove them if `size` is negative."""
         self._reserved_size += size
-        self._charge(self._request_size, self._unsent_size + self._reserved_size)
+        self._charge(self._charged_request_size, self._unsent_size + self._reserved_size)
 
     def _charge(self, request_size: int, response_size: int) -> None:
         """Set the bytes that the connection holds. A full quota evicts its largest holder.
@@ -219,15 +227,11 @@ class ConnectionQuota:
             group[self] = self._group.pop(self)
             self._group = group
 
-    def try_start_call(self, size: int) -> bool:
-        """Count a call in progress and return True, if there is room for it now."""
-        if self._waiters or self._reached_limit(size):
-            return False
-        self._count_calls(1, size)
-        return True
-
-    async def wait_to_start_call(self, size: int) -> None:
-        """Wait until there is room for a call, and count it."""
+    async def start_call(self, size: int) -> None:
+        """Wait until the limits allow another call of `size` bytes, and count it."""
+        if not (self._waiters or self._reached_limit(size)):
+            self._count_calls(1, size)
+            return
         waiter = self.server.turns.loop.create_future()
         self._waiters.append((waiter, size))
         self._start_waiting_calls()
@@ -276,3 +280,109 @@ class ConnectionQuota:
     def _on_room(self) -> None:
         self._is_waiting_for_room = False
         self._start_waiting_calls()
+
+
+class RequestQuota:
+    """The memory and slots that one request has taken from its connection's quota.
+
+    Everything is recorded here so that `release` can return it exactly once, however the handler
+    ends. A leaked slot would eventually block the connection, and leaked bytes would get it
+    evicted.
+    """
+
+    # Class attributes serve as defaults, because setting them would slow down every request.
+    size = 0
+    """Bytes charged for the request's objects, headers and body."""
+    waiting_size = 0
+    """Bytes of the body that are waiting for the call to start, or for a stream to read them."""
+    is_admitted = False
+    """True once the handler has called `admit`."""
+    slots: frozenset[asyncio.Semaphore] = frozenset()
+    """The connection's semaphores that the request has acquired."""
+    _call_size = 0
+    """The size of the call in progress, or 0 if the request doesn't count as one."""
+    _reserved_size = 0
+    """Bytes charged for a response that is still being built."""
+    _is_released = False
+    """True after `release`. A late `hold` is then ignored, because nothing would undo it."""
+
+    def __init__(self, connection: ConnectionQuota) -> None:
+        self._connection = connection
+
+    # ------------------------------------------------------------------ for handlers
+
+    def admit(self) -> None:
+        """Mark the client as authorized, which makes its connection trusted. Call it only once."""
+        self.is_admitted = True
+        self._connection.count_admitted(1)
+
+    async def start_call(self) -> None:
+        """Wait until the limits allow another call, and count it until the handler ends."""
+        size = self.size  # more of the body may arrive during the wait
+        await self._connection.start_call(size)
+        self._call_size = size
+        self._stop_waiting()
+
+    async def reserve(self, size: int) -> None:
+        """Wait until the handler may build `size` more bytes of its response, and charge them."""
+        connection, total_size = self._connection, self._reserved_size + size
+        if total_size > SMALL_CALL:
+            await self.acquire_slot(connection.large_responses)
+            await connection.server.memory_queue.wait(self, size, partial(self.hold, total_size))
+        else:
+            self.hold(total_size)
+
+    def hold(self, size: int) -> None:
+        """Set the charge for the response being built to `size` bytes, without waiting."""
+        if self._is_released:
+            return
+        difference, self._reserved_size = size - self._reserved_size, size
+        self._connection.reserve(difference)
+        if self.slots and not size:
+            self._release_slot(self._connection.large_responses)
+            self._connection.server.memory_queue.release(self)
+
+    # ------------------------------------------------------------------ for `HttpRequest`
+
+    def add_size(self, size: int) -> None:
+        """Charge `size` bytes, or refund them if it is negative."""
+        self.size += size
+        self._connection.request_size += size
+
+    def add_waiting_size(self, size: int) -> None:
+        """Count `size` more bytes of the body as waiting, or fewer if it is negative."""
+        self.waiting_size += size
+        self._connection.waiting_size += size
+
+    async def acquire_slot(self, semaphore: asyncio.Semaphore) -> None:
+        """Acquire one of the connection's semaphores, unless the request already holds it."""
+        if semaphore not in self.slots:
+            await semaphore.acquire()
+            self.slots |= {semaphore}
+
+    def end_call(self) -> None:
+        """Stop counting the request as a call in progress, and let in the next large body."""
+        self._release_slot(self._connection.large_bodies)
+        if self._call_size:
+            self._connection.end_call(self._call_size)
+            self._call_size = 0
+
+    def release(self) -> None:
+        """Return everything except `size`, part of which outlives the handler."""
+        if self._reserved_size or self._connection.large_responses in self.slots:
+            self.hold(0)
+        self._is_released = True
+        if self.waiting_size:
+            self._stop_waiting()
+        self.end_call()
+        if self.is_admitted:
+            self._connection.count_admitted(-1)
+
+    def _stop_waiting(self) -> None:
+        self.add_waiting_size(-self.waiting_size)
+        self._release_slot(self._connection.wide_windows)
+
+    def _release_slot(self, semaphore: asyncio.Semaphore) -> None:
+        if semaphore in self.slots:
+            self.slots -= {semaphore}
+            semaphore.release()

@@ -13,12 +13,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from kvstore.api.http.jobs import Job
-from kvstore.api.http.messages import (
-    WINDOW,
-    HttpError,
-    HttpResponse,
-    text_response,
-)
+from kvstore.api.http.messages import WINDOW, HttpError, HttpResponse, text_response
+from kvstore.api.http.quotas import RequestQuota
 from rpcgen_py import rate_limited_logger
 from rpcgen_py.lowlevel import SMALL_CALL
 
@@ -125,9 +121,8 @@ class OpenRequests:
         self.is_writing_paused = False
         self.was_used = False
         """Set by each new request."""
-        self.request_size = self.unsent_size = 0
-        self.waiting_size = 0
-        """The bytes of bodies that have arrived, but whose calls have not started."""
+        self.unsent_size = 0
+        """Bytes of all responses that are queued in the framing."""
         self.initial_window = WINDOW
         """Bytes of each body that the client may send without being asked."""
         self.backlog: set[HttpRequest] = set()
@@ -186,29 +181,52 @@ class OpenRequests:
 
 
 class HttpRequest:
-    """A request. Header names are lowercase, and `local_port` is the server's port.
+    """A request, as its handler sees it. Header names are lowercase.
 
-    Its handler runs as a `Job`, which is cancelled if the client leaves.
+    **States.** The handler's end sets `is_answered`, and `close` sets `is_closed`, in either order:
+
+        running ─── the handler ends ───► answered
+           │ the client disconnects          │ the response is sent, or the client disconnects
+           ▼                                 ▼
+        closed ─ the cancelled handler ends ─► done
+
+    **Invariants**, which the tests check after every turn of a connection:
+
+    1. A request is in `OpenRequests.by_id` until it is closed. After that it is not in the backlog
+       and queues no output, because the framing has already discarded its stream.
+    2. A call counts until its handler ends or starts a long poll, even if the request is closed.
+       Otherwise a client could exceed the limit on calls by cancelling them.
+    3. An answered request buffers no body, holds no slot, and is charged only for `_REQUEST_SIZE`
+       and its unsent response, so a slow reader can't block other calls. Once done, it is free.
+    4. The connection's totals are the sums over its requests. Any drift would accumulate until a
+       long-lived connection stalled or was evicted.
     """
 
-    # Most requests keep these defaults, and creating a request is faster without setting them.
+    # Class attributes serve as defaults, because setting them would slow down every request.
     window = WINDOW
-    """Bytes of the body that may be buffered."""
+    """Maximum number of bytes of the body to buffer. `read` raises it for a large body."""
     is_complete = False
-    """True if the whole body has arrived."""
+    """True once the whole body has arrived, which may be after the request is answered."""
     is_long_poll = False
-    """True if the handler waits for an event, and should end as soon as the client has left."""
+    """True if the handler may wait indefinitely, so the end of the client's input cancels it."""
     is_stream = False
-    """True if the response comes in parts."""
+    """True once the headers of a streaming response are queued. Every stream is a long poll."""
     is_answered = False
-    """True if the handler has ended."""
+    """True once the handler has returned or raised."""
     is_closed = False
-    _is_reading = _is_admitted = _is_behind = False
-    _has_wide_window = _has_large_body = _is_large = False
-    _size = _waiting_size = _call_size = _reserved_size = _unsent_size = 0
+    """True once the response has been sent, or can no longer be sent."""
+    _is_reading = False
+    """True while `read` waits for the body, during which the client must keep sending."""
+    _is_behind = False
+    """True if the last write left more than `SMALL_CALL` bytes unsent, which pauses a stream."""
+    _unsent_size = 0
+    """Bytes of the response that the last write left unsent, plus those queued since."""
     _data_event: asyncio.Event | None = None
+    """Wakes the job that is waiting for more of the body."""
     _room_event: asyncio.Event | None = None
+    """Wakes the jobs that are waiting in `drain`."""
     _handler: Job
+    """The handler's job, which exists from `start` until the request is answered."""
 
     def __init__(
         self,
@@ -220,18 +238,15 @@ class HttpRequest:
     ) -> None:
         self.id = request_id
         self.peer = requests.peer
+        self.local_port = requests.local_port
         self.method = method
         self.path, _, self.query = target.partition("?")
         self.headers = headers
         self.buffer = bytearray()
         """The part of the body that has arrived, and has not been read."""
+        self.quota = RequestQuota(requests.quota)
         self._requests = requests
         self._jobs: set[Job] = set()
-
-    @property
-    def local_port(self) -> int:
-        """The server's port."""
-        return self._requests.local_port
 
     # ------------------------------------------------------------------ for handlers: the body
 
@@ -239,14 +254,12 @@ class HttpRequest:
         """Return the whole body. Raises `HttpError` if it has more than `max_size` bytes."""
         while not self.is_complete and len(self.buffer) <= max_size:
             self._is_reading = True
-            quota, size = self._requests.quota, len(self.buffer)
-            if size > WINDOW // 2 and not self._has_large_body:
-                await quota.large_bodies.acquire()
-                self._has_large_body = True
+            connection, size = self._requests.quota, len(self.buffer)
+            if size > WINDOW // 2 and connection.large_bodies not in self.quota.slots:
+                await self.quota.acquire_slot(connection.large_bodies)
                 self._widen(max_size + WINDOW)
             elif size >= self._requests.initial_window and self.window == WINDOW:
-                await quota.wide_windows.acquire()
-                self._has_wide_window = True
+                await self.quota.acquire_slot(connection.wide_windows)
                 self._widen(2 * WINDOW)  # half of it is lost if the initial window shrinks later
             else:
                 await self._wait_for_data()
@@ -264,9 +277,9 @@ class HttpRequest:
             part = self.buffer[: size - len(data)]
             del self.buffer[: len(part)]
             data += part
-            self._add_waiting_size(-len(part))
+            self.quota.add_waiting_size(-len(part))
             self._requests.framing.acknowledge(self, len(part))  # the window may be below `size`
-        self._add_size(-len(data))
+        self.quota.add_size(-len(data))
         return data
 
     def _widen(self, window: int) -> None:
@@ -283,89 +296,12 @@ class HttpRequest:
             self._requests.framing.acknowledge(self, len(data))
         return data
 
-    # ------------------------------------------------------------------ for handlers: quotas
-
-    def admit(self) -> None:
-        """Mark the client as authorized, so that unauthorized ones cannot evict its connection."""
-        self._is_admitted = True
-        self._requests.quota.count_admitted(1)
-
-    async def start_call(self) -> None:
-        """Wait until the server has room for this call. It counts until the handler ends."""
-        quota, size = self._requests.quota, self._size
-        if not quota.try_start_call(size):
-            await quota.wait_to_start_call(size)
-        self._call_size = size
-        self._stop_waiting()
-
-    def _stop_waiting(self) -> None:
-        self._add_waiting_size(-self._waiting_size)
-        if self._has_wide_window:
-            self._has_wide_window = False
-            self._requests.quota.wide_windows.release()
-
-    async def spawn_call(
-        self, call: Callable[[], Coroutine[Any, Any, Any]], on_done: Callable[[Any], None]
-    ) -> None:
-        """Wait for room as `start_call` does, and then `spawn` one of the calls of a stream."""
-        quota = self._requests.quota
-
-        def end_call(outcome: Any) -> None:
-            quota.end_call(0)
-            on_done(outcome)
-
-        if not quota.try_start_call(0):
-            await quota.wait_to_start_call(0)
-        self.spawn(call(), end_call)
+    # ------------------------------------------------------------------ for handlers: streams
 
     def start_long_poll(self) -> None:
         """Stop counting this call as in progress, because it may wait for a long time."""
         self.is_long_poll = True
-        self._end_call()
-
-    def _end_call(self) -> None:
-        if self._has_large_body:
-            self._has_large_body = False
-            self._requests.quota.large_bodies.release()
-        if self._call_size:
-            self._requests.quota.end_call(self._call_size)
-            self._call_size = 0
-
-    async def reserve(self, size: int) -> None:
-        """Wait until the handler may build `size` more bytes of its response, and charge them."""
-        total_size = self._reserved_size + size
-        if total_size > SMALL_CALL:
-            await self._become_large()
-            queue = self._requests.quota.server.memory_queue
-            await queue.wait(self, size, partial(self.hold, total_size))
-        else:
-            self.hold(total_size)
-
-    def hold(self, size: int) -> None:
-        """Set the bytes that the handler holds for its response, without waiting for room."""
-        if self.is_answered:
-            return
-        difference, self._reserved_size = size - self._reserved_size, size
-        self._requests.quota.reserve(difference)
-        if self._is_large and not size:
-            self._is_large = False
-            self._requests.quota.large_responses.release()
-            self._requests.quota.server.memory_queue.release(self)
-
-    async def _become_large(self) -> None:
-        if not self._is_large:
-            await self._requests.quota.large_responses.acquire()
-            self._is_large = True
-
-    def _add_size(self, size: int) -> None:
-        self._size += size
-        self._requests.request_size += size
-
-    def _add_waiting_size(self, size: int) -> None:
-        self._waiting_size += size
-        self._requests.waiting_size += size
-
-    # ------------------------------------------------------------------ for handlers: streams
+        self.quota.end_call()
 
     def start_stream(self, content_type: str) -> None:
         """Begin a response that comes in parts. The handler's result is the last part.
@@ -373,8 +309,8 @@ class HttpRequest:
         A client may read a stream as slowly as it likes, so respect `has_room`.
         """
         self.is_stream = True
-        if not self._is_admitted:
-            self._add_size(_STREAM_SIZE)
+        if not self.quota.is_admitted:
+            self.quota.add_size(_STREAM_SIZE)
         self.start_long_poll()
         if not self.is_closed:
             self._requests.framing.start_stream(self, content_type)
@@ -410,6 +346,18 @@ class HttpRequest:
             job.cancel()
         return job
 
+    async def spawn_call(
+        self, call: Callable[[], Coroutine[Any, Any, Any]], on_done: Callable[[Any], None]
+    ) -> None:
+        """Wait until the limits allow another call, then `spawn` it and count it until it ends."""
+
+        def end_call(outcome: Any) -> None:
+            self._requests.quota.end_call(0)
+            on_done(outcome)
+
+        await self._requests.quota.start_call(0)
+        self.spawn(call(), end_call)
+
     def _end_spawned_job(self, on_done: Callable[[Any], None], job: Job, outcome: Any) -> None:
         self._end_job(job)
         on_done(outcome)
@@ -418,7 +366,7 @@ class HttpRequest:
 
     def start(self, handler: Coroutine[Any, Any, HttpResponse], size: int) -> None:
         """Run the handler, and charge `size` bytes."""
-        self._add_size(size)
+        self.quota.add_size(size)
         self._handler = self._start_job(handler, self._end_handler)
 
     def receive(self, data: bytes | bytearray, *, is_last: bool) -> None:
@@ -428,8 +376,8 @@ class HttpRequest:
             self._requests.framing.acknowledge(self, len(data))
             return
         self.buffer += data
-        self._add_size(len(data))
-        self._add_waiting_size(len(data))
+        self.quota.add_size(len(data))
+        self.quota.add_waiting_size(len(data))
         self.wake_reader()
 
     def wake_reader(self) -> None:
@@ -467,7 +415,7 @@ class HttpRequest:
         if not self.is_answered:
             self._handler.cancel()
         else:
-            self._add_size(-self._size)
+            self.quota.add_size(-self.quota.size)
 
     def _start_job(
         self, coroutine: Coroutine[Any, Any, Any], on_done: Callable[[Job, Any], None]
@@ -483,9 +431,7 @@ class HttpRequest:
 
     def _end_handler(self, job: Job, outcome: HttpResponse | BaseException) -> None:
         """Release what the handler has held, and send its response."""
-        requests = self._requests
-        if self._reserved_size or self._is_large:
-            self.hold(0)
+        self.quota.release()  # may evict the connection, and `close` then needs `_handler`
         self.is_answered = True
         del self._handler  # or else only the garbage collector could free the request
         self._end_job(job)
@@ -493,17 +439,12 @@ class HttpRequest:
             spawned_job.cancel()
         if self.buffer:
             self._take_buffer()
-        if self._waiting_size:
-            self._stop_waiting()
-        self._end_call()
-        if self._is_admitted:
-            requests.quota.count_admitted(-1)
         if isinstance(outcome, BaseException):
             outcome = self._error_response(outcome)
-        self._add_size((0 if self.is_closed else _REQUEST_SIZE) - self._size)
+        self.quota.add_size((0 if self.is_closed else _REQUEST_SIZE) - self.quota.size)
         if not self.is_closed:
             self._count_unsent(len(outcome.body))
-            requests.framing.respond(self, outcome)
+            self._requests.framing.respond(self, outcome)
 
     def _error_response(self, error: BaseException) -> HttpResponse:
         if isinstance(error, HttpError):

@@ -23,6 +23,7 @@ from kvstore.api.etcd.keys import put
 from kvstore.api.etcd.leases import MAX_RENEWALS
 from kvstore.api.etcd.startup import StartupGate
 from kvstore.api.etcd.translation import ApiError
+from kvstore.api.http.quotas import RequestQuota
 from kvstore.api.http.requests import HttpRequest
 from kvstore.engine.errors import NodeError
 from kvstore.service.health import ProcessHealth
@@ -123,7 +124,7 @@ async def test_held_calls_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def context_for(node: FakeNode) -> ApiRequestContext:
     context = ApiRequestContext(KvService(node), Identity(0, Peer("tcp")))
-    context.request = Mock(HttpRequest)
+    context.request = Mock(HttpRequest, quota=AsyncMock(RequestQuota))
     return context
 
 

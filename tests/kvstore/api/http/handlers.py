@@ -12,7 +12,7 @@ from tests.kvstore.cluster import eventually
 async def echo(request: HttpRequest) -> HttpResponse:
     """Return the method, path and body of a request. Admit it, unless its query is `untrusted`."""
     if request.query != "untrusted":
-        request.admit()
+        request.quota.admit()
     body = bytes(await request.read(MAX_BODY))
     return HttpResponse("text/plain", f"{request.method} {request.path} ".encode() + body)
 
@@ -27,7 +27,7 @@ class Gate:
     async def handle(self, request: HttpRequest) -> HttpResponse:
         response = await echo(request)
         if request.path == "/wait":
-            await request.start_call()
+            await request.quota.start_call()
             self.call_count += 1
             try:
                 await self._is_open.wait()
@@ -53,7 +53,7 @@ class Endless:
     async def handle(self, request: HttpRequest) -> HttpResponse:
         if request.path == "/echo":
             return await echo(request)
-        request.admit()
+        request.quota.admit()
         request.start_stream("text/plain")
         try:
             for part in self._parts:

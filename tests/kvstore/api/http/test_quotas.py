@@ -201,6 +201,24 @@ async def test_largest_holder_of_unfinished_bodies_is_evicted() -> None:
         await eventually(lambda: holds_nothing(server))
 
 
+async def test_answered_request_holds_no_memory() -> None:
+    requests = []
+
+    async def handler(request: HttpRequest) -> HttpResponse:
+        requests.append(request)
+        await request.read_exactly(1)
+        return HttpResponse("text/plain", b"")
+
+    async with LoopbackServer(handler) as server, connect_http2(server.port) as client:
+        await client.response(client.request("/", b"mostly unread"))
+        (request,) = requests
+        request.quota.hold(MIB)  # as the callback of a late reply does
+        request.send(b"late")
+        await client.ping()
+        free_size = server.quotas.untrusted_memory.free_size
+        assert free_size == server.quotas.limits.max_buffered // quotas.UNTRUSTED_DIVISOR
+
+
 async def test_untrusted_clients_evict_only_each_other() -> None:
     async with LoopbackServer(echo, max_buffered=MIB) as server, AsyncExitStack() as stack:
         client = await stack.enter_async_context(connect_http2(server.port))
@@ -246,9 +264,9 @@ class LargeResponses:
     count = 0
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
-        request.admit()
+        request.quota.admit()
         if request.query == "reserve":
-            await request.reserve(MIB)
+            await request.quota.reserve(MIB)
             self.count += 1
             await asyncio.Event().wait()
         self.count += 1
@@ -309,11 +327,11 @@ async def test_connection_builds_few_large_responses_at_a_time() -> None:
 @pytest.mark.timed
 async def test_large_bodies_and_large_responses_do_not_wait_for_each_other() -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
-        request.admit()
+        request.quota.admit()
         await request.read(MIB)
-        await request.start_call()
+        await request.quota.start_call()
         if request.path == "/get":
-            await request.reserve(MIB)
+            await request.quota.reserve(MIB)
         return HttpResponse("text/plain", b"")
 
     async with LoopbackServer(handler, max_queued=1) as server:
@@ -348,12 +366,12 @@ async def test_many_bodies_wait_in_their_client(size: int) -> None:
     is_open = asyncio.Event()
 
     async def handler(request: HttpRequest) -> HttpResponse:
-        request.admit()
+        request.quota.admit()
         if request.path == "/stream":
             return HttpResponse("text/plain", bytes(await request.read_exactly(5000)))
         body = await request.read(MIB)
         if request.path == "/put":
-            await request.start_call()
+            await request.quota.start_call()
             await is_open.wait()
         return HttpResponse("text/plain", b"%d" % len(body))
 
@@ -383,7 +401,7 @@ async def test_many_bodies_wait_in_their_client(size: int) -> None:
 @pytest.mark.parametrize("ending", ["read most", "disconnect"])
 async def test_memory_is_free_once_it_is_not_charged(ending: str) -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
-        request.admit()
+        request.quota.admit()
         return HttpResponse("text/plain", bytes(2 * MIB))
 
     async with LoopbackServer(handler) as server, connect_http2(server.port) as client:
@@ -403,9 +421,9 @@ async def test_memory_is_free_once_it_is_not_charged(ending: str) -> None:
 @pytest.mark.timed
 async def test_large_responses_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
-        request.admit()
+        request.quota.admit()
         for _ in range(4):  # together, the first parts of all responses fill the quota
-            await request.reserve(MIB // 4)
+            await request.quota.reserve(MIB // 4)
             await asyncio.sleep(0.002)
         return HttpResponse("text/plain", bytes(MIB))
 
