@@ -167,6 +167,8 @@ class ApiCall(NamedTuple):
 
     request_type: type[Any]
     handler: Callable[..., Coroutine[Any, Any, Any]]
+    json_path: str = ""
+    """The path after `/v3/` in the JSON API, or "" if only gRPC has the call."""
     stream_type: type[Any] | None = None
     needs_rights: bool = True
 
@@ -192,30 +194,32 @@ class ApiCall(NamedTuple):
 
 
 CALLS: Final = {
-    "KV/Range": ApiCall(pb.RangeRequest, read_range),
-    "KV/Put": ApiCall(pb.PutRequest, put),
-    "KV/DeleteRange": ApiCall(pb.DeleteRangeRequest, delete),
-    "KV/Txn": ApiCall(pb.TxnRequest, txn),
-    "KV/Compact": ApiCall(pb.CompactionRequest, compact),
-    "Lease/LeaseGrant": ApiCall(pb.LeaseGrantRequest, grant),
-    "Lease/LeaseRevoke": ApiCall(pb.LeaseRevokeRequest, revoke),
-    "Lease/LeaseTimeToLive": ApiCall(pb.LeaseTimeToLiveRequest, time_to_live),
-    "Lease/LeaseLeases": ApiCall(pb.LeaseLeasesRequest, leases),
-    "Cluster/MemberList": ApiCall(pb.MemberListRequest, member_list),
-    "Maintenance/Status": ApiCall(pb.StatusRequest, status),
-    "Maintenance/Alarm": ApiCall(pb.AlarmRequest, alarms),
-    "Auth/Authenticate": ApiCall(pb.AuthenticateRequest, authenticate, needs_rights=False),
-    "/v3lockpb.Lock/Lock": ApiCall(pb.LockRequest, lock),
-    "/v3lockpb.Lock/Unlock": ApiCall(pb.UnlockRequest, unlock),
+    "KV/Range": ApiCall(pb.RangeRequest, read_range, "kv/range"),
+    "KV/Put": ApiCall(pb.PutRequest, put, "kv/put"),
+    "KV/DeleteRange": ApiCall(pb.DeleteRangeRequest, delete, "kv/deleterange"),
+    "KV/Txn": ApiCall(pb.TxnRequest, txn, "kv/txn"),
+    "KV/Compact": ApiCall(pb.CompactionRequest, compact, "kv/compaction"),
+    "Lease/LeaseGrant": ApiCall(pb.LeaseGrantRequest, grant, "lease/grant"),
+    "Lease/LeaseRevoke": ApiCall(pb.LeaseRevokeRequest, revoke, "lease/revoke"),
+    "Lease/LeaseTimeToLive": ApiCall(pb.LeaseTimeToLiveRequest, time_to_live, "lease/timetolive"),
+    "Lease/LeaseLeases": ApiCall(pb.LeaseLeasesRequest, leases, "lease/leases"),
+    "Cluster/MemberList": ApiCall(pb.MemberListRequest, member_list, "cluster/member/list"),
+    "Maintenance/Status": ApiCall(pb.StatusRequest, status, "maintenance/status"),
+    "Maintenance/Alarm": ApiCall(pb.AlarmRequest, alarms, "maintenance/alarm"),
+    "Auth/Authenticate": ApiCall(
+        pb.AuthenticateRequest, authenticate, "auth/authenticate", needs_rights=False
+    ),
+    "/v3lockpb.Lock/Lock": ApiCall(pb.LockRequest, lock, "lock/lock"),
+    "/v3lockpb.Lock/Unlock": ApiCall(pb.UnlockRequest, unlock, "lock/unlock"),
     "/grpc.health.v1.Health/Check": ApiCall(
         pb.HealthCheckRequest, check_health, needs_rights=False
     ),
-    "Watch/Watch": ApiCall(pb.WatchRequest, watch, pb.WatchResponse),
+    "Watch/Watch": ApiCall(pb.WatchRequest, watch, "watch", pb.WatchResponse),
     "Lease/LeaseKeepAlive": ApiCall(
-        pb.LeaseKeepAliveRequest, keep_alive, pb.LeaseKeepAliveResponse
+        pb.LeaseKeepAliveRequest, keep_alive, "lease/keepalive", pb.LeaseKeepAliveResponse
     ),
     "/grpc.health.v1.Health/Watch": ApiCall(
-        pb.HealthCheckRequest, watch_health, pb.HealthCheckResponse, needs_rights=False
+        pb.HealthCheckRequest, watch_health, stream_type=pb.HealthCheckResponse, needs_rights=False
     ),
 }
 """The calls, by their gRPC paths without the prefix `/etcdserverpb.`."""

@@ -33,29 +33,10 @@ if TYPE_CHECKING:
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
 
-_PATHS: Final = {
-    "kv/range": "KV/Range",
-    "kv/put": "KV/Put",
-    "kv/deleterange": "KV/DeleteRange",
-    "kv/txn": "KV/Txn",
-    "kv/compaction": "KV/Compact",
-    "lease/grant": "Lease/LeaseGrant",
-    "lease/revoke": "Lease/LeaseRevoke",
-    "kv/lease/revoke": "Lease/LeaseRevoke",
-    "lease/timetolive": "Lease/LeaseTimeToLive",
-    "kv/lease/timetolive": "Lease/LeaseTimeToLive",
-    "lease/leases": "Lease/LeaseLeases",
-    "kv/lease/leases": "Lease/LeaseLeases",
-    "cluster/member/list": "Cluster/MemberList",
-    "maintenance/status": "Maintenance/Status",
-    "maintenance/alarm": "Maintenance/Alarm",
-    "auth/authenticate": "Auth/Authenticate",
-    "watch": "Watch/Watch",
-    "lease/keepalive": "Lease/LeaseKeepAlive",
-    "lock/lock": "/v3lockpb.Lock/Lock",
-    "lock/unlock": "/v3lockpb.Lock/Unlock",
-}
-"""HTTP paths, and the gRPC methods that they call."""
+_CALLS_BY_PATH: Final = {call.json_path: call for call in CALLS.values() if call.json_path}
+
+_ALIASES: Final = {f"kv/lease/{op}": f"lease/{op}" for op in ("revoke", "timetolive", "leases")}
+"""Older paths that etcd still serves."""
 
 _HTTP_STATUSES: Final = {
     GrpcCode.UNKNOWN: 500,
@@ -101,11 +82,11 @@ async def handle_request(access: ApiAccess, request: HttpRequest) -> HttpRespons
     if prefix is None:
         raise HttpError(404, "404 page not found")
     path = request.path.removeprefix(prefix)
-    if path not in _PATHS:
+    call = _CALLS_BY_PATH.get(_ALIASES.get(path, path))
+    if call is None:
         if refusal := refusal_for(path):
             return error_response(refusal)
         raise HttpError(404, "Not Found")
-    call = CALLS[_PATHS[path]]
     try:
         context = call.admit(access, request, request.headers.get("authorization", ""))
         messages = _messages(await call.read(request), call.request_type)
