@@ -91,7 +91,7 @@ async def keep_alive(
     try:
         async for request in requests:
             context.check_token()
-            await responses.drain()
+            await context.request.drain()
             await slots.acquire()
             is_due, is_answered = is_answered, asyncio.Event()
             await context.spawn_call(partial(answer, request, is_due, is_answered))
@@ -132,7 +132,7 @@ async def time_to_live(
         if reply.result.code != kv.KV_OK:
             return pb.LeaseTimeToLiveResponse(header=header(reply.header), ID=request.ID, TTL=-1)
         ok = reply.result.ok
-        await context.reserve(sum(len(key.key) + _ENTRY_SIZE for key in ok.keys))
+        await context.request.quota.reserve(sum(len(key.key) + _ENTRY_SIZE for key in ok.keys))
         keys += (key.key for key in ok.keys)
         if not ok.more:
             return pb.LeaseTimeToLiveResponse(
@@ -151,7 +151,7 @@ async def leases(_: pb.LeaseLeasesRequest, context: ApiRequestContext) -> pb.Lea
         arg = kv.kv_lease_list_args(HEADER, lease_ids[-1] if lease_ids else 0)
         reply = await context.call(procedures.LEASE_LIST, arg)
         ok = reply.result.ok
-        await context.reserve(len(ok.leases) * _ENTRY_SIZE)
+        await context.request.quota.reserve(len(ok.leases) * _ENTRY_SIZE)
         lease_ids += (lease.lease for lease in ok.leases)
         if not ok.more:
             return pb.LeaseLeasesResponse(

@@ -97,7 +97,7 @@ async def _get(
     if reply.result.code == kv.KV_OK:
         item = reply.result.item
         if len(item.value) > SMALL_CALL:
-            await context.reserve(len(item.value))
+            await context.request.quota.reserve(len(item.value))
         fill_item(response.kvs.add(), item)
         response.count = 1
     return response
@@ -121,7 +121,7 @@ class _RangeReader:
         """The reply with the latest page."""
         self._read_count = 0
         self._parts: list[bytes] = []
-        self._packed_count = self._packed_size = 0
+        self._packed_size = 0
 
     async def read(self) -> PackedMessage:
         """Return the response."""
@@ -135,7 +135,7 @@ class _RangeReader:
         if more or has_filters(op):  # etcd counts the whole range
             last.count = (await self._call(count_op(op.keys, ok.revision))).result.ok.count
         else:
-            last.count = ok.count or self._packed_count
+            last.count = ok.count or self._read_count
         parts = [first.SerializeToString(), *self._parts, last.SerializeToString()]
         return PackedMessage(pb.RangeResponse, parts)
 
@@ -161,7 +161,9 @@ class _RangeReader:
             runs.append(sort_items(items, op))
             count, size = count + len(items), size + packed_size(items)
             if count > reserved_count:
-                await self._context.reserve((count - reserved_count) * _HELD_ITEM_SIZE)
+                await self._context.request.quota.reserve(
+                    (count - reserved_count) * _HELD_ITEM_SIZE
+                )
                 reserved_count = count
             if 0 < 2 * limit < count:  # the others cannot be among the first
                 first_items, size = await self._merge(runs, limit)
@@ -196,11 +198,10 @@ class _RangeReader:
         size = packed_size(items)
         if self._packed_size + size > MAX_RESPONSE:
             return False
-        await self._context.reserve(size)
+        await self._context.request.quota.reserve(size)
         part = pb.RangeResponse()
         add_items(part.kvs, items)
         self._parts.append(part.SerializeToString())
-        self._packed_count += len(items)
         self._packed_size += size
         return True
 

@@ -195,12 +195,15 @@ class HttpConnection(Receiver):
             return False
         if self._framing is None:
             self._framing = self._choose_framing(self._input, self._requests)
-            if self._framing is not None:
-                self._requests.framing = self._framing
-        if self._framing is not None and self._framing.parse(self._input):
+            if self._framing is None:
+                if self._has_input_ended:
+                    self._close()
+                return False
+            self._requests.framing = self._framing
+        if self._framing.parse(self._input):
             return True
         if self._has_input_ended:
-            self._handle_eof()
+            self._framing.end_input()
         return False
 
     def _write(self, deadline: float) -> bool:
@@ -240,12 +243,6 @@ class HttpConnection(Receiver):
         self.wake()
 
     # ------------------------------------------------------------------ the end
-
-    def _handle_eof(self) -> None:
-        if self._framing is None:
-            self._close()
-        else:
-            self._framing.end_input()
 
     def _linger(self) -> None:
         """Stop sending, and discard the input until the client closes (RFC 9112 §9.6).

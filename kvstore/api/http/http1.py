@@ -16,7 +16,6 @@ from kvstore.api.http.messages import (
     HttpResponse,
     parse_headers,
     split_output,
-    text_response,
 )
 
 if TYPE_CHECKING:
@@ -100,7 +99,7 @@ class Http1:
         """Answer a request that cannot be read to its end, and close the connection."""
         self._is_last_request = self.is_finished = True
         if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-            self._send_response(text_response(error.status, str(error)))
+            self._send_response(error.response())
         self._requests.close_all()
 
     def end_input(self) -> None:
@@ -112,7 +111,7 @@ class Http1:
         elif request.is_transferring and not request.is_answered and _needs_body(request):
             self.abort(request)  # the rest of its body will never come
 
-    def acknowledge(self, request: HttpRequest, size: int) -> None:
+    def acknowledge(self, request_id: int, size: int) -> None:
         """Do nothing, because `parse` looks at the buffer of the request."""
 
     def widen(self, request: HttpRequest) -> None:

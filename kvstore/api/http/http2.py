@@ -22,7 +22,6 @@ from kvstore.api.http.messages import (
     HttpResponse,
     parse_headers,
     split_output,
-    text_response,
 )
 from rpcgen_py import rate_limited_logger
 
@@ -100,7 +99,7 @@ class Http2:
                 if request := requests.get(event.stream_id):
                     request.receive(event.data, is_last=event.end_stream)
                 else:
-                    self._acknowledge(event.stream_id, len(event.data))
+                    self.acknowledge(event.stream_id, len(event.data))
             elif type(event) is ngh2.StreamClosed and event.stream_id in requests:
                 requests[event.stream_id].close()
             elif type(event) is ngh2.TrailersReceived and event.stream_id in requests:
@@ -124,7 +123,7 @@ class Http2:
         try:
             headers, size = parse_headers(event.headers)
         except HttpError as error:
-            request = self._requests.reject(stream_id, text_response(error.status, str(error)))
+            request = self._requests.reject(stream_id, error.response())
         else:
             headers.setdefault("host", headers.get(":authority", ""))
             method, target = headers[":method"], headers.get(":path", "")
@@ -134,12 +133,9 @@ class Http2:
     def end_input(self) -> None:
         self._finish()
 
-    def acknowledge(self, request: HttpRequest, size: int) -> None:
-        self._acknowledge(request.id, size)
-
-    def _acknowledge(self, stream_id: int, size: int) -> None:
+    def acknowledge(self, request_id: int, size: int) -> None:
         if size and not self.is_finished:
-            self._http.acknowledge_received_data(size, stream_id)
+            self._http.acknowledge_received_data(size, request_id)
 
     def widen(self, request: HttpRequest) -> None:
         self._http.set_local_window_size(request.window, stream_id=request.id)

@@ -46,6 +46,10 @@ class HttpError(PicklableError):
         super().__init__(text)
         self.status = status
 
+    def response(self) -> HttpResponse:
+        """Return the response that reports this error."""
+        return text_response(self.status, str(self))
+
 
 class HttpResponse(NamedTuple):
     """A response. `headers` does not include Content-Type and Content-Length.

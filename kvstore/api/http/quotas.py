@@ -61,9 +61,8 @@ class ServerQuotas:
         self.response_memory = MemoryQuota[ConnectionQuota](limits.max_buffered)
         """The memory of responses that are being built, or have not been sent."""
         self.memory_queue = MemoryQueue(self.response_memory, limits.max_buffered)
-        self.untrusted_memory = MemoryQuota[ConnectionQuota](
-            limits.max_buffered // UNTRUSTED_DIVISOR
-        )
+        max_untrusted_size = limits.max_buffered // UNTRUSTED_DIVISOR
+        self.untrusted_memory = MemoryQuota[ConnectionQuota](max_untrusted_size)
         """The memory of the requests and responses of untrusted."""
         # Each connection is in one of these groups, behind those that have been in it for longer.
         self.untrusted: _Group = {}

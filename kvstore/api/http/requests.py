@@ -69,7 +69,7 @@ class Framing(Protocol):
     def stop(self, refused_paths: frozenset[str]) -> None:
         """Finish after the open requests. Reject new ones for `refused_paths` at once."""
 
-    def acknowledge(self, request: HttpRequest, size: int) -> None:
+    def acknowledge(self, request_id: int, size: int) -> None:
         """Let the client send `size` more bytes, to replace those that were read or discarded."""
 
     def widen(self, request: HttpRequest) -> None:
@@ -278,7 +278,8 @@ class HttpRequest:
             del self.buffer[: len(part)]
             data += part
             self.quota.add_waiting_size(-len(part))
-            self._requests.framing.acknowledge(self, len(part))  # the window may be below `size`
+            # Acknowledge each part, because `size` may exceed the window.
+            self._requests.framing.acknowledge(self.id, len(part))
         self.quota.add_size(-len(data))
         return data
 
@@ -293,7 +294,7 @@ class HttpRequest:
     def _take_buffer(self) -> bytearray:
         data, self.buffer = self.buffer, bytearray()
         if data:
-            self._requests.framing.acknowledge(self, len(data))
+            self._requests.framing.acknowledge(self.id, len(data))
         return data
 
     # ------------------------------------------------------------------ for handlers: streams
@@ -373,7 +374,7 @@ class HttpRequest:
         """Add a part of the body."""
         self.is_complete = is_last
         if self.is_answered:
-            self._requests.framing.acknowledge(self, len(data))
+            self._requests.framing.acknowledge(self.id, len(data))
             return
         self.buffer += data
         self.quota.add_size(len(data))
@@ -448,7 +449,7 @@ class HttpRequest:
 
     def _error_response(self, error: BaseException) -> HttpResponse:
         if isinstance(error, HttpError):
-            return text_response(error.status, str(error))
+            return error.response()
         if not (self.is_closed and isinstance(error, asyncio.CancelledError)):
             log.error("%s %s from %s failed", self.method, self.path, self.peer, exc_info=error)
         if self.is_stream and not self.is_closed:

@@ -60,17 +60,14 @@ class HttpServer:
         limits: Limits,
         max_calls: int,
         on_limit: Callable[[LimitName], object],
-        *,
-        is_ready: bool = True,
     ) -> None:
         self.quotas = ServerQuotas(limits, max_calls, on_limit)
         self._handler = handler
-        self._is_ready = is_ready
+        self._is_ready = False
         self._acceptors: list[ConnectionAcceptor] = []
         self.addresses: list[Address] = []
         self._connections: set[HttpConnection] = set()
         self._handshakes = HandshakeQueue(limits.handshake_timeout)
-        self._tick_timer: asyncio.TimerHandle
         self._tick()
 
     def set_ready(self) -> None:

@@ -25,7 +25,7 @@ from kvstore.memory import available_memory
 from kvstore.metrics import BOUNDS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from kvstore.engine.interface import StatusSource
     from kvstore.metrics import Histogram
@@ -44,7 +44,7 @@ class NodeMetrics(Collector):
         """Collect metrics from `engine` and `service`. Call the methods only in the event loop."""
         self._engine = engine
         self._service = service
-        self._registry = CollectorRegistry()
+        self._registry = CollectorRegistry(auto_describe=False)  # so `register` collects nothing
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
         PlatformCollector(registry=self._registry)
@@ -52,10 +52,6 @@ class NodeMetrics(Collector):
     async def text(self) -> bytes:
         """Return all metrics in the text format."""
         return generate_latest(self._registry)
-
-    def describe(self) -> Iterable[Metric]:
-        """Return nothing: a node that is starting has no numbers yet."""
-        return ()
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric with its current value."""

@@ -262,10 +262,11 @@ async def test_lists_of_leases_reserve_memory(method: str) -> None:
     page = Mock(more=False, ttl_ms=0, granted_ttl_ms=0)
     page.leases, page.keys = [kv.kv_lease_info(1, 0, 0)] * 1000, [kv.kv_lease_key(b"k")] * 1000
     reply = Mock(header=reply_header(FakeNode(), age_ms=0), result=Mock(code=kv.KV_OK, ok=page))
-    context = Mock(call=AsyncMock(return_value=reply), reserve=AsyncMock())
+    context = Mock(call=AsyncMock(return_value=reply), request=AsyncMock())
     call = CALLS[f"Lease/{method}"]
     await call.handler(call.request_type(), context)
-    assert sum(reservation.args[0] for reservation in context.reserve.await_args_list) > 50_000
+    reservations = context.request.quota.reserve.await_args_list
+    assert sum(reservation.args[0] for reservation in reservations) > 50_000
 
 
 @pytest.mark.slow

@@ -29,6 +29,7 @@ class LoopbackServer(HttpServer):
         super().__init__(
             handler, replace(LIMITS, **limits), max_calls, lambda name: self.reached.update([name])
         )
+        self.set_ready()
 
     async def __aenter__(self) -> Self:
         self.port = (await self.listen(parse_address("tcp://localhost:0"))).port
