@@ -1,5 +1,5 @@
-"""An HTTP/1.1 and HTTP/2 server that passes requests to one handler, and limits its clients.
+"""An HTTP/1.1 and HTTP/2 server that passes requests to one handler and enforces quotas.
 
-It does not depend on the store. A handler gets a `requests.HttpRequest`, and returns a
+The package is independent of the store. A handler takes a `requests.HttpRequest` and returns a
 `messages.HttpResponse`.
 """

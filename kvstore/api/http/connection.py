@@ -1,9 +1,10 @@
-"""A client's connection, which parses, handles and writes only in its turns.
+"""A client connection, which does all its work in short time slices called turns.
 
     socket ──► input ──► framing.parse ──► jobs of requests ──► framing.output ──► socket
                          └──────────────── one turn, one write ─────────────┘
 
-All connections of a server share one round of turns in each iteration of the event loop.
+Connections take turns in round-robin order and share one time budget per iteration of the event
+loop, so that clients can't starve each other or the rest of the node.
 """
 
 from __future__ import annotations
@@ -37,18 +38,20 @@ if TYPE_CHECKING:
 log = rate_limited_logger(__name__)
 
 _RECEIVE_SIZE: Final = 32 << 10
-"""Bytes to receive at once. A connection stops reading while it has as many to parse."""
+"""Size of the receive buffer. Reading pauses while this many bytes are waiting to be parsed."""
 
 _LONG_BACKLOG: Final = 256
+"""Number of unsent responses above which scans of the backlog are throttled."""
+
 _BACKLOG_PAUSE_FACTOR: Final = 8
-"""A look at more unsent responses than that is followed by a pause this many times as long."""
+"""The pause after a throttled scan, as a multiple of the time that the scan took."""
 
 
 class HttpConnection(Receiver):
-    """One connection, which is in `connections` while it is open.
+    """A client connection, which registers itself in `connections` while it is open.
 
-    `choose_framing` gets its first bytes, and returns None if it needs more. With TLS, `peer` and
-    `initial_data` come from the handshake.
+    `choose_framing` detects the HTTP version from the first bytes, or returns None if it needs
+    more. With TLS, `peer` and `initial_data` come from the handshake.
     """
 
     _transport: asyncio.Transport
@@ -79,12 +82,12 @@ class HttpConnection(Receiver):
         self._is_backlog_throttled = False
         self._idle_since = monotonic()
         self._transferred_size = 0
-        """The bytes that were received, or passed to the transport."""
+        """Total bytes received or passed to the transport."""
         self._transferring_requests: list[HttpRequest] = []
-        """The requests that waited for the client at the last check of its progress."""
+        """The requests that were waiting for the client at the last progress check."""
         self._checked_at, self._checked_size = -inf, 0
 
-    # ------------------------------------------------------------------ the protocol
+    # ------------------------------------------------------------------ asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -134,7 +137,7 @@ class HttpConnection(Receiver):
     # ------------------------------------------------------------------ turns
 
     def wake(self) -> None:
-        """Ask for a turn."""
+        """Schedule a turn, unless one is already pending."""
         if not self._is_queued:
             self._is_queued = True
             self._wait_for_turn(self._take_turn)
@@ -180,7 +183,7 @@ class HttpConnection(Receiver):
         return self._has_output_ended or not self._requests.is_congested
 
     def _work(self, deadline: float) -> bool:
-        """Parse the input and run the jobs. Return True if the time was up first."""
+        """Parse the input and run the jobs. Return True if the time slice ran out."""
         jobs = self._requests.jobs
         self._parse()  # even if jobs are left, so that resets and pings get through
         while monotonic() < deadline:
@@ -207,7 +210,7 @@ class HttpConnection(Receiver):
         return False
 
     def _write(self, deadline: float) -> bool:
-        """Send the output. Return True if the time was up first."""
+        """Write the output. Return True if the time slice ran out."""
         framing, transport = self._framing, self._transport
         if framing is None or self._has_output_ended or transport.is_closing():
             return False
@@ -227,9 +230,10 @@ class HttpConnection(Receiver):
         return has_more and not self._requests.is_writing_paused
 
     def _update_backlog(self) -> None:
-        """Look at the unsent responses. If there are many, do not do so again for a while.
+        """Scan the unsent responses, and delay the next scan if there are many.
 
-        Otherwise little time would be left for the input, behind which the client asks for them.
+        Scanning a long backlog in every turn would leave little time to parse the input, which
+        contains the window updates that those responses are waiting for.
         """
         start = monotonic()
         self._requests.update_backlog()
@@ -242,7 +246,7 @@ class HttpConnection(Receiver):
         self._is_backlog_throttled = False
         self.wake()
 
-    # ------------------------------------------------------------------ the end
+    # ------------------------------------------------------------------ closing
 
     def _linger(self) -> None:
         """Stop sending, and discard the input until the client closes (RFC 9112 §9.6).
@@ -254,7 +258,7 @@ class HttpConnection(Receiver):
             self._close()
         else:
             self._end_output()
-            with suppress(OSError):  # the client has already left
+            with suppress(OSError):  # the client has already disconnected
                 self._transport.write_eof()
 
     def _close(self) -> None:
@@ -266,10 +270,10 @@ class HttpConnection(Receiver):
             self._framing.close()
         self._has_output_ended = True
         self._input.clear()
-        self.wake()  # for the jobs that have had to wait
+        self.wake()  # jobs that were paused by congestion can now finish
 
     def drop(self) -> None:
-        """Close the connection at once."""
+        """Abort the connection and discard its unsent output."""
         self._end_output()
         self._transport.abort()
 
@@ -283,12 +287,12 @@ class HttpConnection(Receiver):
             self.wake()
 
     def tick(self, now: float) -> None:
-        """Close the connection if it is idle, and its requests if their transfer has stalled."""
+        """Close the connection if it is idle, and abort requests whose transfer has stalled."""
         requests, limits = self._requests, self._quotas.limits
         if requests.by_id or requests.was_used:
             requests.was_used, self._idle_since = False, now
         elif now - self._idle_since >= limits.idle_timeout:
-            if self._is_stopping:  # it has not read its last response either
+            if self._is_stopping:  # the graceful close has timed out too
                 self.drop()
                 return
             self._idle_since = now
@@ -298,7 +302,7 @@ class HttpConnection(Receiver):
             self._check_progress()
 
     def _check_progress(self) -> None:
-        """Abort the requests that have waited since the last check, if the client is too slow."""
+        """Abort transfers that were pending at the last check, if the client is too slow."""
         requests, transport = self._requests, self._transport
         waiting = [request for request in requests.by_id.values() if request.is_transferring]
         if waiting:

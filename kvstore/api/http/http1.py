@@ -35,7 +35,7 @@ class Http1:
         self._is_last_request = False
         """True if no request may follow the current one."""
         self._is_head = False
-        """True if the current request has the method HEAD, even if it is invalid."""
+        """True if the current request is a HEAD, whose response has no body even for an error."""
 
     # ------------------------------------------------------------------ requests
 
@@ -46,7 +46,7 @@ class Http1:
         try:
             if not self._parse_event(data):
                 return False
-            # Then the handler of a small request need not wait for its body.
+            # Parse a small body right away, so that the handler doesn't have to suspend for it.
             for _ in "body", "end":
                 if self._http.their_state is h11.SEND_BODY:
                     self._parse_event(data)
@@ -59,12 +59,12 @@ class Http1:
     def _may_continue(self, request: HttpRequest, data: bytearray) -> bool:
         """Return whether the input can be parsed while `request` is open."""
         if request.is_complete and request.is_long_poll and data:
-            data.clear()  # only a connection that reads notices when the client leaves
+            data.clear()  # keep reading, or a disconnect would go unnoticed
             self._is_last_request = True
         return _needs_body(request)
 
     def _parse_event(self, data: bytearray) -> bool:
-        """Handle the next part of a request. Return False if more data must arrive first."""
+        """Handle the next h11 event. Return False if more data is needed."""
         event = self._http.next_event()
         if event is h11.NEED_DATA:
             if not data:
@@ -84,7 +84,7 @@ class Http1:
         self._is_head = head.method == b"HEAD"
         if not head.http_version.startswith(b"1."):
             raise HttpError(505, "use HTTP/1.1; HTTP/2 needs the package ngh2 on the node")
-        if head.method == b"CONNECT":  # a response with the status 200 would start a tunnel
+        if head.method == b"CONNECT":  # a 200 response would open a tunnel
             raise HttpError(501, "CONNECT: this server is not a proxy")
         if len(head.headers) > MAX_HEADERS:
             raise HttpError(431, f"there are too many headers; at most {MAX_HEADERS} are allowed")
@@ -96,7 +96,7 @@ class Http1:
         self._request = self._requests.open(0, method, target, headers, size + len(target))
 
     def _reject(self, error: HttpError) -> None:
-        """Answer a request that cannot be read to its end, and close the connection."""
+        """Respond to a malformed or unsupported request, and close the connection."""
         self._is_last_request = self.is_finished = True
         if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
             self._send_response(error.response())
@@ -112,20 +112,20 @@ class Http1:
             self.abort(request)  # the rest of its body will never come
 
     def acknowledge(self, request_id: int, size: int) -> None:
-        """Do nothing, because `parse` looks at the buffer of the request."""
+        """Do nothing, because `parse` resumes as soon as the request's buffer has room."""
 
     def widen(self, request: HttpRequest) -> None:
-        """Do nothing, because `parse` looks at the window of the request."""
+        """Do nothing, because `parse` reads `request.window` directly."""
 
     # ------------------------------------------------------------------ responses
 
     def start_stream(self, request: HttpRequest, content_type: str) -> None:
         self._is_last_request = True
-        headers = {"X-Accel-Buffering": "no"}  # or nginx holds back the parts
+        headers = {"X-Accel-Buffering": "no"}  # stops nginx from buffering the stream
         self._send_head(HttpResponse(content_type, b"", headers=headers), is_stream=True)
 
     def send(self, request: HttpRequest, data: bytes) -> None:
-        self._send_event(h11.Data(data=data))  # some clients need each part in a chunk of its own
+        self._send_event(h11.Data(data=data))  # some clients expect one message per chunk
 
     def respond(self, request: HttpRequest, response: HttpResponse) -> None:
         self._is_last_request |= not request.is_complete
@@ -146,7 +146,7 @@ class Http1:
         fields = response.fields(is_stream=is_stream)
         if self._is_last_request:
             fields.append((b"connection", b"close"))
-        # Some clients expect the usual spelling, although names are case-insensitive.
+        # Some clients expect title case, although header names are case-insensitive.
         headers = [(name.title(), value) for name, value in fields]
         self._send_event(h11.Response(status_code=response.status, headers=headers))
 
@@ -173,7 +173,7 @@ class Http1:
         return b"".join(parts)
 
     def _finish(self, request: HttpRequest) -> None:
-        """Close a request that has been answered, and go on with the next one."""
+        """Close an answered request, and prepare for the next one if the connection is reusable."""
         request.close()
         self._request, self._is_head = None, False
         if self._is_last_request or not (
@@ -202,5 +202,5 @@ class Http1:
 
 
 def _needs_body(request: HttpRequest) -> bool:
-    """Return whether a request lacks a part of its body, and has room for it."""
+    """Return whether more of the body is expected and the buffer has room for it."""
     return not request.is_complete and len(request.buffer) < request.window

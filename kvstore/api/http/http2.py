@@ -1,7 +1,7 @@
 """HTTP/2 (RFC 9113): concurrent requests on one connection.
 
-This is the only module that knows `ngh2`, the binding of libnghttp2. That library parses and writes
-the frames, keeps the windows, and ends connections that send floods of useless frames.
+Only this module imports `ngh2`, the binding for libnghttp2, which handles framing and flow control
+and closes connections that flood the server with useless frames.
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ if TYPE_CHECKING:
 log = rate_limited_logger(__name__)
 
 MAX_STREAMS: Final = 25_000
-"""Maximum number of open requests on a connection. Some clients have one for each watch and lease.
+"""Maximum number of concurrent streams. Some clients open one for every watch and lease.
 
-A client at this limit waits without an error, so this is more than a node has watches.
+A client blocks silently at this limit, so it is set above the node's limit on watches.
 """
 
 _CONFIGURATION: Final = ngh2.Configuration(
     auto_window_update=False,
-    # A burst, and a rate per second. A client may well cancel all its streams at once.
+    # Burst size and rate per second. A client may legitimately cancel all its streams at once.
     stream_reset_rate_limit=(2 * MAX_STREAMS, 1000),
     max_inbound_header_count=MAX_HEADERS,
 )
 
 _CONNECTION_WINDOW: Final = (1 << 31) - 1
-"""The largest window. Otherwise, streams whose handlers do not read would block the others."""
+"""The maximum that HTTP/2 allows, so that streams with unread bodies can't block the others."""
 
 WAITING_DIVISOR: Final = 16
-"""A connection's waiting bodies may take this fraction of the free memory for requests."""
+"""A connection's queued bodies may use the free request memory divided by this number."""
 
 _STATUS_OK: Final = (b":status", b"200")
 
@@ -57,8 +57,9 @@ _STATUS_OK: Final = (b":status", b"200")
 class Http2:
     """The `Framing` of HTTP/2.
 
-    It sends its settings only once `is_ready()` or a request has arrived. gRPC clients wait for the
-    settings, and call other servers meanwhile. Other clients, such as health checks, do not wait.
+    The SETTINGS frame is held back until `is_ready()` is true or a request arrives. gRPC clients
+    wait for that frame and use other servers meanwhile, whereas clients such as health checks send
+    their request right away.
     """
 
     def __init__(self, requests: OpenRequests, is_ready: Callable[[], bool]) -> None:
@@ -69,11 +70,11 @@ class Http2:
         self._http.initiate_connection({ngh2.Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS})
         self._http.set_local_window_size(_CONNECTION_WINDOW)
         self._last_stream_id = 0
-        """The last request that was started. The client can repeat later ones elsewhere."""
+        """The last stream accepted. GOAWAY tells the client that later ones are safe to retry."""
         self._refused_paths: frozenset[str] | None = None
-        """None until the connection stops."""
+        """The paths to refuse during shutdown, or None before `stop` is called."""
         self._early_responses: list[HttpRequest] = []
-        """Requests that were answered before their body had ended."""
+        """Requests that were answered before their whole body had arrived."""
         self._unacknowledged_settings = 1
 
     # ------------------------------------------------------------------ requests
@@ -105,7 +106,7 @@ class Http2:
             elif type(event) is ngh2.TrailersReceived and event.stream_id in requests:
                 requests[event.stream_id].receive(b"", is_last=True)
             elif type(event) is ngh2.PingReceived:
-                self._requests.was_used = True  # the client wants to keep its connection
+                self._requests.was_used = True  # a keepalive resets the idle timeout
             elif type(event) is ngh2.SettingsAcknowledged:
                 self._unacknowledged_settings -= 1
             elif type(event) is ngh2.ConnectionClosed:
@@ -115,7 +116,7 @@ class Http2:
         stream_id = event.stream_id
         if self._refused_paths is not None:
             # Other new requests are rejected by the GOAWAY. After REFUSED_STREAM, a gRPC client
-            # would try only once more, and perhaps on this connection.
+            # would retry only once, possibly on this same connection.
             if dict(event.headers).get(b":path", b"").decode("latin-1") in self._refused_paths:
                 self._http.reset_stream(stream_id, ErrorCode.REFUSED_STREAM)
             return
@@ -141,10 +142,10 @@ class Http2:
         self._http.set_local_window_size(request.window, stream_id=request.id)
 
     def _adjust_windows(self) -> None:
-        """Shrink the windows of all streams while too many bodies wait, and restore them later.
+        """Shrink all stream windows while too many bodies are queued, and restore them afterwards.
 
-        The client then waits, except with the few bodies whose windows are widened. A smaller
-        window for the connection could fill up with parts of bodies, so that none would ever end.
+        This holds back all bodies except the few whose windows are widened. Shrinking the
+        connection's window instead could deadlock, because partial bodies might fill it.
         """
         requests = self._requests
         max_size = requests.quota.server.request_memory.free_size // WAITING_DIVISOR

@@ -1,7 +1,7 @@
-"""The order in which large responses get memory, so that clients who read are not evicted.
+"""A queue in which large responses wait for memory, instead of evicting well-behaved clients.
 
-All responses may grow until the quota is half full. The other half is for one response at a time.
-Otherwise many half-built responses could fill the quota, and none of them could be finished.
+Any response may grow until the quota is half full, but only one at a time may use the other half.
+Otherwise partial responses could fill the quota, and none of them could finish.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from rpcgen_py.lowlevel import MemoryQuota
 
 TIMEOUT: Final = 1.0
-"""Seconds without progress until a response gets memory, even if that closes a connection."""
+"""Seconds without progress after which a response gets memory, even if that evicts a connection."""
 
 _CHECK_INTERVAL: Final = 0.005
 
@@ -30,7 +30,7 @@ class _Waiter(NamedTuple):
 
 
 class MemoryQueue:
-    """The responses that wait for room in `quota`, which has `max_size` bytes."""
+    """The responses waiting for memory from `quota`, whose capacity is `max_size` bytes."""
 
     def __init__(self, quota: MemoryQuota[Any], max_size: int) -> None:
         self._quota = quota
@@ -41,7 +41,7 @@ class MemoryQueue:
         self._deadline = 0.0
 
     async def wait(self, owner: object, size: int, charge: Callable[[], None]) -> None:
-        """Call `charge` once `owner` may have `size` more bytes, and then return."""
+        """Wait until `owner` may use `size` more bytes, and call `charge` before granting more."""
         has_priority = owner is self._priority_owner
         if (has_priority or not self._waiters) and self._try_grant(owner, size):
             charge()
@@ -54,7 +54,7 @@ class MemoryQueue:
         await waiter.future
 
     def release(self, owner: object) -> None:
-        """Note that the response of `owner` no longer grows."""
+        """Give up the priority of `owner`, if any, because its response has stopped growing."""
         if owner is self._priority_owner:
             self._priority_owner = None
 

@@ -1,4 +1,4 @@
-"""Responses, and the sizes that are the same for both versions of HTTP."""
+"""Responses, header parsing and size limits, shared by HTTP/1.1 and HTTP/2."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MAX_HEAD: Final = 16 << 10
 """Maximum size in bytes of a request's headers."""
 
 MAX_HEADERS: Final = 128
-"""Maximum number of headers in a request. Each takes far more memory than its bytes."""
+"""Maximum number of headers in a request, since each costs far more memory than its length."""
 
 MAX_BODY: Final = 6 << 20
 """Maximum size of a request body in bytes: the longest request of `kv.x` in base64."""
@@ -23,7 +23,7 @@ WINDOW: Final = 65_535
 """Bytes of a body that a client may send before the handler reads them: HTTP/2's default."""
 
 SMALL_WINDOW: Final = 256
-"""Replaces `WINDOW` while many bodies wait. It saves memory, and still fits a small call."""
+"""The window while many bodies are queued, which saves memory but still fits a small call."""
 
 INPUT_STEP: Final = 4096
 """Bytes to parse between two checks of the time slice: up to 200 small requests."""
@@ -40,7 +40,7 @@ Fields = tuple[tuple[bytes, bytes], ...]
 
 
 class HttpError(PicklableError):
-    """The error for a rejected request: a status, and one line of text."""
+    """An error that rejects a request with an HTTP status and a one-line message."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -64,7 +64,7 @@ class HttpResponse(NamedTuple):
     trailers: Fields = ()
 
     def fields(self, *, is_stream: bool = False) -> list[tuple[bytes, bytes]]:
-        """Return all headers."""
+        """Return the encoded headers, including Content-Length unless the response is a stream."""
         fields = [(b"content-type", self.content_type.encode()), *_COMMON_HEADERS]
         fields += ((name.lower().encode(), value.encode()) for name, value in self.headers.items())
         if not is_stream:
@@ -78,14 +78,14 @@ def text_response(status: int, text: str) -> HttpResponse:
 
 
 def split_output(data: bytes) -> Sequence[bytes]:
-    """Return data in pieces. Each is freed once it is sent, as the quota assumes."""
+    """Split data into chunks, so that memory is freed as they are sent, as the quota assumes."""
     if len(data) <= OUTPUT_STEP:
         return (data,)
     return [data[start : start + OUTPUT_STEP] for start in range(0, len(data), OUTPUT_STEP)]
 
 
 def parse_headers(fields: Sequence[tuple[bytes, bytes]]) -> tuple[dict[str, str], int]:
-    """Return headers by name, and their size. Raises `HttpError` if they are too long."""
+    """Return the headers as a dict, and their size. Raises `HttpError` if they are too long."""
     text = b"\n".join(chain.from_iterable(fields))  # both parsers reject this byte in a header
     if len(text) > MAX_HEAD:
         raise HttpError(431, f"the headers are too long; at most {MAX_HEAD} bytes are allowed")

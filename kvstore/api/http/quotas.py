@@ -1,8 +1,8 @@
-"""The time, memory and calls that all connections of an HTTP server share.
+"""Quotas on CPU time, memory and concurrent calls, per server, connection and request.
 
-The rules are those of the RPC server, so `AsyncServer` explains the limits. There is one more: a
-connection is a stranger until a handler admits one of its requests. All untrusted together get the
-turns of one connection, and have a memory quota of their own. So they can evict only each other.
+The limits are those of the RPC server (see `AsyncServer`), with one addition: a connection is
+untrusted until a handler admits one of its requests. Untrusted connections share a single turn and
+a separate memory quota, so a flood of them can't starve authorized clients.
 """
 
 from __future__ import annotations
@@ -26,21 +26,22 @@ if TYPE_CHECKING:
 log = rate_limited_logger(__name__)
 
 MAX_LARGE_REQUESTS: Final = 4
-"""Maximum number of large bodies, and of large responses, that a connection works on at a time.
+"""Maximum number of large bodies, and of large responses, in progress on one connection.
 
-They count separately. A body waits for a call to end, which may first have to build its response.
+A shared limit could deadlock, because a body may be waiting for the end of a call that still has to
+build its response.
 """
 
 MAX_WIDE_WINDOWS: Final = 32
-"""Maximum number of bodies that a connection with small windows asks for at a time."""
+"""Maximum number of requests that get a wider window while their connection uses small ones."""
 
 UNTRUSTED_DIVISOR: Final = 4
-"""The memory quota of untrusted is smaller than the others by this factor."""
+"""Untrusted connections share a memory quota of `max_buffered` divided by this number."""
 
 RESERVED_CONNECTIONS: Final = 128
-"""Connections that a full server leaves to untrusted: new clients and health checks.
+"""Untrusted connections that a full server keeps, for new clients and health checks.
 
-Otherwise each new connection would evict the one before it.
+Without this reserve, each new connection would evict the previous one before it could log in.
 """
 
 _Group: TypeAlias = "dict[ConnectionQuota, None]"
@@ -59,23 +60,24 @@ class ServerQuotas:
         self.request_memory = MemoryQuota[ConnectionQuota](limits.max_buffered)
         """The memory of open requests, except for calls in progress."""
         self.response_memory = MemoryQuota[ConnectionQuota](limits.max_buffered)
-        """The memory of responses that are being built, or have not been sent."""
+        """The memory of responses that are being built or waiting to be sent."""
         self.memory_queue = MemoryQueue(self.response_memory, limits.max_buffered)
         max_untrusted_size = limits.max_buffered // UNTRUSTED_DIVISOR
         self.untrusted_memory = MemoryQuota[ConnectionQuota](max_untrusted_size)
-        """The memory of the requests and responses of untrusted."""
-        # Each connection is in one of these groups, behind those that have been in it for longer.
+        """The memory of all requests and responses on untrusted connections."""
+        # Each connection is in exactly one group. Insertion order is also the eviction order.
         self.untrusted: _Group = {}
         self.idle: _Group = {}
         self.busy: _Group = {}
         """The connections with admitted requests, which may be long polls."""
         self.job_count = 0
+        """The number of unfinished jobs, which shutdown waits for."""
         self._max_calls = max_calls
         self._call_count = self._call_size = 0
         self._untrusted_queue: deque[Callable[[], None]] = deque()
 
     def wait_for_untrusted_turn(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once, in the turn that all untrusted share."""
+        """Schedule `callback` for the turn that all untrusted connections share."""
         self._untrusted_queue.append(callback)
         if len(self._untrusted_queue) == 1:
             self.turns.wait_for_turn(self._serve_untrusted)
@@ -93,7 +95,7 @@ class ServerQuotas:
                 self.turns.wait_for_turn(self._serve_untrusted)
 
     def make_room(self) -> None:
-        """Close a connection if there is no room for another one."""
+        """Evict a connection if the server is at its connection limit."""
         untrusted, idle, busy = self.untrusted, self.idle, self.busy
         max_connections = self.limits.max_connections
         if len(untrusted) + len(idle) + len(busy) >= max_connections:
@@ -113,10 +115,10 @@ class ServerQuotas:
             turns.schedule_round()
 
     def reached_limit(self, size: int, *, is_first: bool) -> LimitName | None:
-        """Return the limit that keeps a call from starting while the server is full, if any.
+        """Return the limit, if any, that prevents a call from starting on a full server.
 
-        A connection's first call can exceed the limits. But not for ever, because callers can
-        disconnect while their calls wait.
+        A connection's first call may exceed the limits, so that no client starves. That allowance
+        is capped too, because clients could otherwise pile up calls by reconnecting.
         """
         limits = self.limits
         extra_calls = limits.max_connections if is_first else 0
@@ -127,7 +129,7 @@ class ServerQuotas:
 
 
 class ConnectionQuota:
-    """One connection's share of the quotas. `drop` closes the connection at once."""
+    """One connection's share of the server's quotas. `drop` aborts the connection."""
 
     def __init__(self, server: ServerQuotas, peer: Peer, drop: Callable[[], None]) -> None:
         self.server = server
@@ -149,15 +151,18 @@ class ConnectionQuota:
         """The number of admitted requests whose handlers have not ended."""
         self._waiters: deque[tuple[asyncio.Future[None], int]] = deque()
         self._is_waiting_for_room = False
+        """True while `_on_room` is registered with the scheduler."""
         self._is_charged = False
+        """True if the last charge exceeded the free allowance, so the next must update it."""
         self._is_congested = False
+        """True while the connection's calls are left out of the server's count."""
         self._is_closed = False
         server.make_room()
         self._group = server.untrusted
         self._group[self] = None
 
     def close(self) -> None:
-        """Give back the connection and its memory. Its calls count until they end."""
+        """Release the connection's slot and memory. Its calls still count until they end."""
         self._charge(0, 0)
         self._is_closed = True
         self._set_congested(is_congested=False)
@@ -171,10 +176,11 @@ class ConnectionQuota:
         self._drop()
 
     def update_sizes(self, input_size: int, unsent_size: int, *, is_congested: bool) -> None:
-        """Set the bytes of the open requests, and of their unsent responses.
+        """Charge the connection for its unparsed input, open requests and unsent responses.
 
-        The calls of a congested connection cannot end until its client reads. They must not keep
-        others from starting calls, so they count as requests, for which it can be evicted.
+        A congested connection's calls can't finish until its client reads. To keep them from
+        blocking other clients' calls, they are charged as request memory instead, which can get the
+        connection evicted.
         """
         if is_congested != self._is_congested:
             self._set_congested(is_congested=is_congested)
@@ -190,14 +196,14 @@ class ConnectionQuota:
         self._start_waiting_calls()
 
     def reserve(self, size: int) -> None:
-        """Add the bytes of responses that are being built, or remove them if `size` is negative."""
+        """Charge `size` bytes for responses being built, or refund them if it is negative."""
         self._reserved_size += size
         self._charge(self._charged_request_size, self._unsent_size + self._reserved_size)
 
     def _charge(self, request_size: int, response_size: int) -> None:
-        """Set the bytes that the connection holds. A full quota evicts its largest holder.
+        """Record the connection's memory use, and evict the largest user of an exceeded quota.
 
-        Except for untrusted, a small amount is free, so that small calls always have room.
+        Trusted connections get a small allowance for free, so that small calls always fit.
         """
         if self.is_untrusted:
             size = 0 if self._is_closed else request_size + response_size
@@ -237,7 +243,7 @@ class ConnectionQuota:
         try:
             await waiter
         except asyncio.CancelledError:
-            if not waiter.cancelled():  # it was already counted
+            if not waiter.cancelled():  # the call was counted just before the cancellation
                 self.end_call(size)
             self._start_waiting_calls()
             raise

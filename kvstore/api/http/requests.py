@@ -1,9 +1,4 @@
-"""Requests, from their headers to the last byte of their response.
-
-Two things end a request, and either may come first. Its handler ends when it returns the response,
-or after it has been cancelled. The request is closed when the response has been sent, or the client
-has left.
-"""
+"""The lifecycle of a request, from its headers to the last byte of its response."""
 
 from __future__ import annotations
 
@@ -27,77 +22,77 @@ if TYPE_CHECKING:
 log = rate_limited_logger(__name__)
 
 MAX_BACKLOG: Final = 8 << 20
-"""Unsent bytes at which a connection's handlers wait, so that they build no more responses.
+"""Unsent bytes at which a connection pauses its handlers, so that they stop building responses.
 
-The largest response does not count. So one stream that the client does not read blocks no other.
+The largest response is excluded, so that a single unread stream can't block the others.
 """
 
 MAX_BURST: Final = 1 << 20
 """Bytes that a stream may queue between two writes."""
 
 _REQUEST_SIZE: Final = 4096
-"""Bytes that are charged for the objects of each request."""
+"""Estimated memory overhead of a request, in bytes."""
 
 _FREE_HEADERS: Final = 16
 _HEADER_SIZE: Final = 160
-"""Bytes that are charged for the objects of each header beyond the usual number."""
+"""Estimated overhead in bytes of each header beyond `_FREE_HEADERS`."""
 
 _STREAM_SIZE: Final = 8192
-"""Bytes that are charged for the jobs of a stream that `admit` has not been called for.
+"""Estimated overhead in bytes of a stream's jobs, charged only if the stream wasn't admitted.
 
-Admitted streams are free, because a client may have one for each watch of the node.
+Admitted streams are exempt, because a client may legitimately open one for every watch.
 """
 
 Handler: TypeAlias = "Callable[[HttpRequest], Coroutine[Any, Any, HttpResponse]]"
 
 
 class Framing(Protocol):
-    """A version of HTTP, which converts between the bytes and the requests of one connection."""
+    """The wire format of one HTTP version, which parses requests and serializes responses."""
 
     is_finished: bool
     """True if the connection should be closed once `output` has returned everything."""
 
     def parse(self, data: bytearray) -> bool:
-        """Parse and remove a small part of `data`. Return False if it cannot continue yet."""
+        """Consume a small part of `data`. Return False if no progress is possible yet."""
 
     def end_input(self) -> None:
-        """Finish after everything has been parsed, unless the client may expect a response."""
+        """Handle EOF after parsing all input: finish, unless the client may await a response."""
 
     def output(self) -> bytes:
         """Return the next bytes to send. Fewer than `OUTPUT_STEP` means that nothing is left."""
 
     def stop(self, refused_paths: frozenset[str]) -> None:
-        """Finish after the open requests. Reject new ones for `refused_paths` at once."""
+        """Finish once the open requests are done, and refuse new ones for `refused_paths`."""
 
     def acknowledge(self, request_id: int, size: int) -> None:
-        """Let the client send `size` more bytes, to replace those that were read or discarded."""
+        """Return `size` bytes of flow-control credit for data that was read or discarded."""
 
     def widen(self, request: HttpRequest) -> None:
-        """Let the client send `request.window` bytes."""
+        """Grow the request's flow-control window to `request.window` bytes."""
 
     def start_stream(self, request: HttpRequest, content_type: str) -> None:
-        """Send the headers of a response whose body comes in parts."""
+        """Send the headers of a streaming response."""
 
     def send(self, request: HttpRequest, data: bytes) -> None:
-        """Send a part of a stream."""
+        """Send a chunk of a streaming response."""
 
     def respond(self, request: HttpRequest, response: HttpResponse) -> None:
         """Send a response, or the end of a stream, and close the request afterwards."""
 
     def unsent_size(self, request: HttpRequest) -> int:
-        """Return the bytes of a response that `output` has not returned yet."""
+        """Return how many bytes of the response are still queued for `output`."""
 
     def abort(self, request: HttpRequest) -> None:
-        """Close a request without the rest of its response."""
+        """Close a request and discard the rest of its response."""
 
     def close(self) -> None:
         """Close all requests, and free the output now instead of at the next garbage collection."""
 
 
 class OpenRequests:
-    """The requests of one connection, their jobs and their memory.
+    """The open requests of one connection, with their jobs and unsent responses.
 
-    `wake` asks for a turn of the connection, in which it runs `jobs` and sends the output.
+    `wake` schedules a turn, in which the connection runs `jobs` and writes their output.
     """
 
     framing: Framing
@@ -117,22 +112,22 @@ class OpenRequests:
         self.wake = wake
         self.by_id: dict[int, HttpRequest] = {}
         self.jobs: deque[Job] = deque()
-        """The jobs that can continue."""
+        """The jobs that are ready to run."""
         self.is_writing_paused = False
         self.was_used = False
-        """Set by each new request."""
+        """True if a request or ping has arrived since the last check for idleness."""
         self.unsent_size = 0
         """Bytes of all responses that are queued in the framing."""
         self.initial_window = WINDOW
-        """Bytes of each body that the client may send without being asked."""
+        """Bytes of each body that the client may send before it needs a window update."""
         self.backlog: set[HttpRequest] = set()
-        """The requests that have unsent bytes, or wait for room."""
+        """The requests that have unsent bytes or are waiting in `drain`."""
         self.largest_unsent_size = 0
 
     def open(
         self, request_id: int, method: str, target: str, headers: dict[str, str], size: int
     ) -> HttpRequest:
-        """Start to handle a request whose headers have `size` bytes."""
+        """Start the handler for a new request, whose headers take `size` bytes."""
         request = self.by_id[request_id] = HttpRequest(self, request_id, method, target, headers)
         self.was_used = True
         if len(headers) > _FREE_HEADERS:
@@ -156,13 +151,13 @@ class OpenRequests:
             request.close()
 
     def set_initial_window(self, size: int) -> None:
-        """Change `initial_window`, and let the handlers that read ask for more if they need it."""
+        """Change `initial_window` and wake the readers, which may now need a wider window."""
         self.initial_window = size
         for request in self.by_id.values():
             request.wake_reader()
 
     def schedule(self, job: Job) -> None:
-        """Run the next step of a job in a turn."""
+        """Queue a job's next step for the connection's turn."""
         self.jobs.append(job)
         self.wake()
 
@@ -172,7 +167,7 @@ class OpenRequests:
         return self.is_writing_paused or self.unsent_size - self.largest_unsent_size >= MAX_BACKLOG
 
     def update_backlog(self) -> None:
-        """Look up how much of each response is left after a write, and resume the streams."""
+        """Refresh the unsent sizes after a write, and resume the streams that have caught up."""
         sizes = [(request, self.framing.unsent_size(request)) for request in self.backlog]
         self.unsent_size = sum(size for _, size in sizes)
         self.largest_unsent_size = max((size for _, size in sizes), default=0)
@@ -243,7 +238,7 @@ class HttpRequest:
         self.path, _, self.query = target.partition("?")
         self.headers = headers
         self.buffer = bytearray()
-        """The part of the body that has arrived, and has not been read."""
+        """The part of the body that has arrived but hasn't been read yet."""
         self.quota = RequestQuota(requests.quota)
         self._requests = requests
         self._jobs: set[Job] = set()
@@ -260,7 +255,7 @@ class HttpRequest:
                 self._widen(max_size + WINDOW)
             elif size >= self._requests.initial_window and self.window == WINDOW:
                 await self.quota.acquire_slot(connection.wide_windows)
-                self._widen(2 * WINDOW)  # half of it is lost if the initial window shrinks later
+                self._widen(2 * WINDOW)  # shrinking the initial window later takes away half
             else:
                 await self._wait_for_data()
         self._is_reading = False
@@ -269,7 +264,7 @@ class HttpRequest:
         return self._take_buffer()
 
     async def read_exactly(self, size: int) -> bytearray:
-        """Return the next `size` bytes of the body, or less at its end. There is no timeout."""
+        """Return the next `size` bytes of the body, or fewer if it ends. This never times out."""
         data = bytearray()
         while len(data) < size and (self.buffer or not self.is_complete):
             if not self.buffer:
@@ -305,9 +300,9 @@ class HttpRequest:
         self.quota.end_call()
 
     def start_stream(self, content_type: str) -> None:
-        """Begin a response that comes in parts. The handler's result is the last part.
+        """Start a streaming response, whose last chunk is the handler's result.
 
-        A client may read a stream as slowly as it likes, so respect `has_room`.
+        The client may read arbitrarily slowly, so check `has_room` or call `drain` before sending.
         """
         self.is_stream = True
         if not self.quota.is_admitted:
@@ -317,7 +312,7 @@ class HttpRequest:
             self._requests.framing.start_stream(self, content_type)
 
     def send(self, data: bytes) -> None:
-        """Queue a part of the stream, unless that has ended."""
+        """Queue a chunk of the stream, or drop it if the stream has ended."""
         if not (self.is_closed or self.is_answered):
             self._count_unsent(len(data))
             self._requests.framing.send(self, data)
@@ -325,7 +320,7 @@ class HttpRequest:
 
     @property
     def has_room(self) -> bool:
-        """True if the client has read enough of the responses for more to be sent."""
+        """True if the client is keeping up, so the handler may send more."""
         return not (
             self._is_behind or self._unsent_size >= MAX_BURST or self._requests.is_congested
         )
@@ -340,7 +335,7 @@ class HttpRequest:
     def spawn(self, coroutine: Coroutine[Any, Any, Any], on_done: Callable[[Any], None]) -> Job:
         """Run a coroutine concurrently with the handler, and cancel it when the handler ends.
 
-        `on_done` gets its result or its exception.
+        `on_done` is called with the coroutine's result or exception.
         """
         job = self._start_job(coroutine, partial(self._end_spawned_job, on_done))
         if self.is_answered:
@@ -366,12 +361,12 @@ class HttpRequest:
     # ------------------------------------------------------------------ for the connection
 
     def start(self, handler: Coroutine[Any, Any, HttpResponse], size: int) -> None:
-        """Run the handler, and charge `size` bytes."""
+        """Schedule the handler, and charge `size` bytes for the request."""
         self.quota.add_size(size)
         self._handler = self._start_job(handler, self._end_handler)
 
     def receive(self, data: bytes | bytearray, *, is_last: bool) -> None:
-        """Add a part of the body."""
+        """Buffer a chunk of the body, or discard it if the handler has ended."""
         self.is_complete = is_last
         if self.is_answered:
             self._requests.framing.acknowledge(self.id, len(data))
@@ -382,17 +377,17 @@ class HttpRequest:
         self.wake_reader()
 
     def wake_reader(self) -> None:
-        """Resume the handler if it waits for the body."""
+        """Resume the handler if it is waiting for the body."""
         if self._data_event is not None:
             self._data_event.set()
 
     @property
     def is_transferring(self) -> bool:
-        """True while the client has to send the body, or to read the end of the response."""
+        """True while the server is waiting for the client to send the body or read the response."""
         return self.is_answered or self._is_reading
 
     def update_unsent_size(self, size: int) -> None:
-        """Note that `size` bytes of the response are left after a write."""
+        """Record that a write left `size` bytes unsent, and wake `drain` if there is room."""
         self._unsent_size = size
         self._is_behind = size > SMALL_CALL
         if self.has_room:
@@ -403,7 +398,7 @@ class HttpRequest:
                 self._room_event = None
 
     def close(self) -> None:
-        """End the request: its response has been sent, or can no longer be sent."""
+        """Close the request, and cancel its handler if that is still running."""
         if self.is_closed:
             return
         self.is_closed = True
@@ -412,7 +407,7 @@ class HttpRequest:
         requests.backlog.discard(self)
         requests.unsent_size -= self._unsent_size
         if self._unsent_size == requests.largest_unsent_size:
-            requests.largest_unsent_size = 0  # `update_backlog` follows
+            requests.largest_unsent_size = 0  # `update_backlog` recomputes it
         if not self.is_answered:
             self._handler.cancel()
         else:
@@ -431,10 +426,10 @@ class HttpRequest:
         self._requests.quota.server.job_count -= 1
 
     def _end_handler(self, job: Job, outcome: HttpResponse | BaseException) -> None:
-        """Release what the handler has held, and send its response."""
+        """Release the handler's resources and send its response."""
         self.quota.release()  # may evict the connection, and `close` then needs `_handler`
         self.is_answered = True
-        del self._handler  # or else only the garbage collector could free the request
+        del self._handler  # breaks a reference cycle, so the request is freed promptly
         self._end_job(job)
         for spawned_job in self._jobs:
             spawned_job.cancel()
@@ -457,7 +452,7 @@ class HttpRequest:
         return text_response(500, "internal error; see the node's log")
 
     def _count_unsent(self, size: int) -> None:
-        """Charge bytes of the response. Each response passes through here."""
+        """Charge `size` bytes of output. Anything queued without this would escape the quota."""
         requests = self._requests
         self._unsent_size += size
         requests.unsent_size += size

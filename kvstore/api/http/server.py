@@ -41,7 +41,7 @@ _PREFACE: Final = b"PRI "
 _TICKS_PER_TIMEOUT: Final = 4
 
 _CANCEL_TIMEOUT: Final = 2.0
-"""Seconds to wait for cancelled handlers, such as those that leave the queue of a lock."""
+"""Seconds that cancelled handlers get to clean up, for example to leave a lock's queue."""
 
 _CHECK_INTERVAL: Final = 0.002
 """Seconds between checks for open connections and handlers during shutdown."""
@@ -50,8 +50,8 @@ _CHECK_INTERVAL: Final = 0.002
 class HttpServer:
     """An HTTP server that passes requests to `handler`. Create it in the running event loop.
 
-    `limits`, `max_calls` and `on_limit` mean the same as for `TunableServer`. Unless `is_ready`,
-    gRPC clients prefer other servers until you call `set_ready`.
+    `limits`, `max_calls` and `on_limit` mean the same as for `TunableServer`. Until you call
+    `set_ready`, gRPC clients prefer other servers.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class HttpServer:
         return None if _PREFACE.startswith(data) else Http1(requests)
 
     def _tick(self) -> None:
-        """Close what has timed out, and schedule the next check."""
+        """Enforce the timeouts of handshakes and connections, and schedule the next check."""
         now, limits = monotonic(), self.quotas.limits
         self._handshakes.drop_expired(now)
         for connection in tuple(self._connections):
@@ -128,7 +128,7 @@ class HttpServer:
         while self._acceptors:
             await self._acceptors.pop().close()
         self._handshakes.drop_all()
-        for connection in tuple(self._connections):  # some have only just been accepted
+        for connection in tuple(self._connections):  # more may have been accepted meanwhile
             connection.stop(refused_paths)
         await self._wait_until_done(grace)
         for connection in tuple(self._connections):
@@ -142,6 +142,6 @@ class HttpServer:
 
 
 def _log_accept_error(address: Address, error: OSError) -> bool:
-    """Log why `accept` has failed, and return False so that the next attempt comes later."""
+    """Log a failed `accept`, and return False so that the acceptor backs off before retrying."""
     log.warning("cannot accept at %s: %s", address, error)
     return False
