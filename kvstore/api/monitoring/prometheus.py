@@ -85,7 +85,7 @@ class NodeMetrics(Collector):
         yield replies
         seconds = HistogramMetricFamily(
             "kvd_request_seconds",
-            "Time from the arrival of a call to its reply.",
+            "Time from the arrival of a call to its reply, without a watch's wait for events.",
             labels=("procedure",),
         )
         for procedure, latencies in requests.latencies.items():

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from kvstore._generated import kv
-from kvstore.service import watch_quota, watches
+from kvstore.service import requests, watch_quota, watches
 from kvstore.service.kv_service import KvService
 from tests.kvstore.changes import single
 from tests.kvstore.cluster import eventually
@@ -55,6 +56,27 @@ async def test_stopping_node_returns_next_position() -> None:
         for reply in await asyncio.gather(*pending):
             assert reply.result.ok.next.revision == 20
         assert (await client.KV_WATCH(watch(revision=20))).result.ok.next.revision == 20
+
+
+@pytest.mark.parametrize("has_event", [True, False])
+async def test_wait_for_events_is_not_latency(
+    monkeypatch: pytest.MonkeyPatch, has_event: bool
+) -> None:
+    node = FakeNode()
+    service = KvService(node)
+    async with client_of(service) as client:
+        pending = start(client)
+        await eventually(lambda: service.watches.count == 1)
+        for module in requests, watches:
+            monkeypatch.setattr(module, "monotonic", lambda: time.monotonic() + 3600)
+        if has_event:
+            node.change(EVENT)
+        else:
+            service.watches.stop()
+        await pending
+    latencies = service.requests.latencies["KV_WATCH"]
+    assert latencies.count == 1
+    assert 0 < latencies.seconds < 3600
 
 
 def limited_service(max_watches: int) -> tuple[KvService, FakeNode]:
