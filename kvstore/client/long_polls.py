@@ -12,6 +12,8 @@ from collections import Counter
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from msgspec.structs import replace
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Hashable
 
@@ -53,7 +55,7 @@ class PollConnections:
             number += 1
             route = address, number
         if number > 1:  # hundreds of tasks are busy, so the event loop is slow to connect
-            step = step._replace(connect_timeout=min(4 * step.connect_timeout, step.stall_timeout))
+            step = replace(step, connect_timeout=min(4 * step.connect_timeout, step.stall_timeout))
         if route in self._timers:
             self._timers.pop(route).cancel()
         loop = asyncio.get_running_loop()
