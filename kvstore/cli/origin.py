@@ -7,7 +7,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.connections import open_admin_as_user
-from kvstore.cli.data_files import ImportFileError
+from kvstore.cli.data_files import ImportFileError, PolicyStatus
 from kvstore.cli.output import format_key_count, print_message
 from kvstore.client import reads
 from kvstore.client.validation import key_range
@@ -23,15 +23,15 @@ REVISION_MARGIN: Final = 1_000_000
 """Extra revisions to skip, for locks that the old cluster has given out since the export."""
 
 
-def read_cluster_policy(store: LowLevelStore, options: argparse.Namespace) -> str | bool:
-    """Return the policy's text, False if there is no policy, or True if it is hidden from you."""
+def read_cluster_policy(store: LowLevelStore, options: argparse.Namespace) -> str | PolicyStatus:
+    """Return the policy's text, or else whether the policy is absent or hidden from you."""
     with suppress(PermissionDeniedError):  # only a policy denies the status
         if store.run(reads.status()).properties.get("policy_revision", "0") == "0":
-            return False
+            return PolicyStatus.ABSENT
     with suppress(PermissionDeniedError), open_admin_as_user(options) as node:
         if node.whoami().is_operator:  # ask first, since a node logs each denied call
             return node.policy().text
-    return True
+    return PolicyStatus.HIDDEN
 
 
 def check_target(
@@ -41,25 +41,24 @@ def check_target(
 
     The user must be allowed to read `key`. Also raises `KvError`.
     """
-    if origin.revision is None and origin.policy is False:
+    if origin.revision is None and origin.policy is PolicyStatus.ABSENT:
         return
     revision = store.newest_revision(key_range(key))
-    needed_revision = origin.newest_revision or origin.revision or 0
     problems = []
-    checks_policy = origin.policy is not False and not options.ignore_policy
+    checks_policy = origin.policy is not PolicyStatus.ABSENT and not options.ignore_policy
     if checks_policy and (problem := _policy_problem(origin, store, options)):
         problems.append(f"{problem}; to import anyway, add --ignore-policy")
-    if revision < needed_revision and not options.allow_lower_revisions:
+    if origin.revision and revision < origin.revision and not options.allow_lower_revisions:
         problems.append(
-            f"revisions and fencing tokens would go back from {needed_revision} to {revision}; "
+            f"revisions and fencing tokens would go back from {origin.revision} to {revision}; "
             "raise this cluster's revision with the snapshot restore of kvctl or etcdutl, and "
-            f"--bump-revision={needed_revision + REVISION_MARGIN} (the steps are under 'Migration' "
+            f"--bump-revision={origin.revision + REVISION_MARGIN} (the steps are under 'Migration' "
             "in docs/operations/etcd.md); if no program remembers the old numbers, add "
             "--allow-lower-revisions"
         )
     if problems:
         raise ImportFileError(". Also, ".join(problems))
-    if "" in (origin.prefix, origin.key) and origin.cluster_id != f"{store.cluster_id:016x}":
+    if origin.has_all_keys and origin.cluster_id != f"{store.cluster_id:016x}":
         with suppress(PermissionDeniedError):
             if count := store.count(prefix=""):
                 print_message(
@@ -71,20 +70,20 @@ def check_target(
 def _policy_problem(origin: Origin, store: LowLevelStore, options: argparse.Namespace) -> str:
     """Return why the keys may lose their protection and what to do, or "" if they keep it."""
     policy = read_cluster_policy(store, options)
-    if origin.policy is None:
-        if policy is False:
+    if origin.policy is PolicyStatus.ETCD_ROLES:
+        if policy is PolicyStatus.ABSENT:
             print_message("etcd's users and roles are not imported, and this cluster has no policy")
         return ""
     # If keys return to their own cluster, its current policy is the right one.
-    if policy is not False and origin.cluster_id == f"{store.cluster_id:016x}":
+    if policy is not PolicyStatus.ABSENT and origin.cluster_id == f"{store.cluster_id:016x}":
         return ""
-    if origin.policy is True:
-        state = "has none" if policy is False else "may have another one"
+    if origin.policy is PolicyStatus.HIDDEN:
+        state = "has none" if policy is PolicyStatus.ABSENT else "may have another one"
         return (
             f"the keys had a policy that is not in the export, and this cluster {state}; export "
             "them again with --cluster-key-file"
         )
-    if policy is True:
+    if policy is PolicyStatus.HIDDEN:
         return (
             "the keys had a policy, and this cluster may have another one; to compare them, add "
             "--cluster-key-file"
@@ -98,6 +97,6 @@ def _policy_problem(origin: Origin, store: LowLevelStore, options: argparse.Name
     )
     return (
         f"the keys had a policy, but here anyone could read and change them; {command}"
-        if policy is False
+        if policy is PolicyStatus.ABSENT
         else f"the exported policy differs from this cluster's; to replace the cluster's, {command}"
     )
