@@ -17,7 +17,7 @@ from kvstore._generated import raft
 from kvstore.engine.cluster.replica.interfaces import NO_CONTENT, HashedRange
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator
     from collections.abc import Set as AbstractSet
 
     from kvstore.engine.cluster.replica.interfaces import Clock
@@ -133,19 +133,9 @@ class CorruptionMonitor:
             for node_id, result in self._results.items()
             if result is not None and result.state == raft.HASH_DONE
         }
-        differing: frozenset[int] = frozenset()
-        most_common = Counter(hashes.values()).most_common(1)
-        if most_common:
-            majority_hash, count = most_common[0]
-            if 2 * count > len(hashes):
-                differing = frozenset(
-                    node_id
-                    for node_id, content_hash in hashes.items()
-                    if content_hash != majority_hash
-                )
-            else:
-                # Without a majority, any of them may be wrong.
-                differing = frozenset(hashes)
+        votes = Counter(hashes.values())
+        # Only a majority's hash counts as right. Without one, any node may be wrong.
+        differing = frozenset(node for node in hashes if 2 * votes[hashes[node]] <= len(hashes))
         compared = frozenset(hashes)
         agreed = compared == self._members and not differing
         behind = frozenset(
@@ -194,7 +184,7 @@ class ContentHasher:
         self._hashed_range = NO_CONTENT
         self._result = _NOT_REQUESTED
         self._state_machine: StateMachine | None = None
-        self._slices: Iterator[bytes | None] | None = None
+        self._slices: Generator[bytes | None, None, None] | None = None
         self._written_bytes = 0
         """The state machine's `written_bytes` that the hash keeps pace with so far."""
         self.cost_ns = 0
@@ -248,7 +238,6 @@ class ContentHasher:
 
     def cancel(self) -> None:
         """Stop computing, and release the state machine's old versions."""
-        slices, self._slices = self._slices, None
-        close = getattr(slices, "close", None)
-        if close is not None:  # a generator, which keeps the old versions until it is closed
-            close()
+        if self._slices is not None:
+            self._slices.close()
+            self._slices = None

@@ -197,7 +197,7 @@ class Maintenance:
         self._replica.cluster_view.health.clear()
         self._corruption_monitor.reset(now)
         self._compactor.reset()
-        self._alarms.reset()
+        self._alarms = AlarmKeeper()
         self._pending_kinds.clear()
         self._pending_checks.clear()
         self._reported_max_history.clear()
@@ -369,10 +369,6 @@ class AlarmKeeper:
 
     def __init__(self) -> None:
         self._messages: dict[tuple[int, int], str] = {}
-
-    def reset(self) -> None:
-        """Forget all reports: this node has become the leader."""
-        self._messages.clear()
 
     def report(self, kind: int, node_id: int, message: str) -> None:
         """Report a problem (KV_ALARM_...) of a node; an empty message reports that it is solved.
