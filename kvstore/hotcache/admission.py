@@ -39,9 +39,6 @@ from __future__ import annotations
 from array import array
 from typing import Final
 
-BYTES_PER_SLOT: Final = 9
-"""Memory that the policy uses per slot: a ghost and a score. Each bucket takes one more byte."""
-
 MAX_SCORE: Final = 3
 """The maximum score. A higher one would keep keys that are no longer hot."""
 
@@ -54,27 +51,17 @@ class Admission:
     share no mutable state, so they may run in different threads.
     """
 
-    __slots__ = (
-        "_ghost_count",
-        "_ghosts",
-        "_hands",
-        "_max_steps",
-        "_random_state",
-        "_scores",
-        "_ways",
-    )
+    __slots__ = ("_ghosts", "_hands", "_random_state", "_scores", "_ways")
 
     def __init__(self, slots: int, ways: int) -> None:
         """Raise ValueError unless `ways` is 1 to 255 and `slots` is a positive multiple of it."""
         if not 1 <= ways <= 255 or slots < ways or slots % ways:
             raise ValueError(f"{slots} slots do not divide into buckets of {ways}")
         self._ways = ways
-        self._ghost_count = slots
         self._random_state = 1
         self._ghosts = array("Q", bytes(8 * slots))
         self._scores = bytearray(slots)
         self._hands = bytearray(slots // ways)
-        self._max_steps = ways * (MAX_SCORE + 2)
 
     def should_admit(self, fingerprint: int) -> bool:
         """Return True if a missed key should enter the cache. `fingerprint` has 64 bits.
@@ -82,7 +69,7 @@ class Admission:
         Do not call this for values that are too large for a slot, since they would be admitted
         again and again. Do not call it for puts either: only reads make a key hot.
         """
-        index = fingerprint % self._ghost_count
+        index = fingerprint % len(self._ghosts)
         ghosts = self._ghosts
         # A fingerprint is at this index or the previous one. Index -1 wraps around to the end.
         if ghosts[index] == fingerprint or ghosts[index - 1] == fingerprint:
@@ -105,7 +92,7 @@ class Admission:
         hand = self._hands[bucket]
         # Without new hits it takes one round for the hit bytes, `MAX_SCORE` rounds for the scores,
         # and one more step.
-        for _ in range(self._max_steps):
+        for _ in range(ways * (MAX_SCORE + 2)):
             way = hand
             hand = way + 1 if way + 1 < ways else 0
             slot = first + way

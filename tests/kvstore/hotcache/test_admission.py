@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from benchmarks.hot_keys import GETS_AFTER_SHIFT, Bucketed, Workload
-from kvstore.hotcache.admission import BYTES_PER_SLOT, MAX_SCORE, Admission
+from kvstore.hotcache.admission import MAX_SCORE, Admission
 
 pytestmark = pytest.mark.core
 
@@ -60,7 +60,7 @@ def test_scan_is_not_admitted(ways, fingerprints):
         referent for referent in gc.get_referents(policy) if isinstance(referent, array | bytearray)
     ]
     size = sum(memoryview(buffer).nbytes for buffer in buffers)
-    assert size == BUCKETS * ways * BYTES_PER_SLOT + BUCKETS
+    assert size == BUCKETS * (ways * (8 + 1) + 1)  # a ghost and a score per slot, and a hand
 
 
 @pytest.mark.slow
