@@ -63,5 +63,5 @@ class BodyWriter:
 
     def _struct_method(self, method: str, code: str, prefix: str) -> str:
         """Return the module's constant for a method of the `Struct` with the format `code`."""
-        value = f'struct.Struct(">{code}").{method}'
+        value = f'{self._context.use("struct.Struct")}(">{code}").{method}'
         return self._context.add_constant(constant_name(prefix, code), value)
