@@ -48,7 +48,6 @@ class CodecsGenerator:
             and definition.name in encoders
             and not self._context.user_class(definition)
         ]
-        self._out.raw([""] if structs else [])
         for struct in structs:
             name = self._context.names.types[struct.name]
             self._out.line(f"{encoders[struct.name]} = {name}.to_xdr")
@@ -73,8 +72,6 @@ class CodecsGenerator:
 
     def _write_renamed_types(self, pending: list[tuple[str, ir.Ref]]) -> None:
         """Write the codecs of typedefs that only rename a type, as aliases of the type's codecs."""
-        if pending:
-            self._out.raw(["", ""])
         undefined = {name for name, _ in pending}
         while pending:
             name, target = pending.pop(0)
@@ -126,20 +123,18 @@ class CodecsGenerator:
         self, function: str, parameters: str, label: str, value: str = "value"
     ) -> Iterator[None]:
         """Write an encoder around the body that the `with` block writes."""
-        self._out.raw(["", ""])
         header = f"def {function}({parameters}, limit: int = _rt.DEFAULT_LIMIT) -> bytes:"
-        with self._out.block(header), explain_pack_errors(self._out, label, value):
+        with self._out.definition(header), explain_pack_errors(self._out, label, value):
             yield
 
     @contextmanager
     def _decoder(self, function: str, annotation: str, label: str) -> Iterator[None]:
         """Write a decoder around the body that the `with` block writes."""
-        self._out.raw(["", ""])
         header = (
             f"def {function}(data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT)"
             f" -> tuple[{annotation}, int]:"
         )
-        with self._out.block(header):
+        with self._out.definition(header):
             self._out.line("at = offset")
             with explain_unpack_errors(self._out, label, function):
                 yield
@@ -239,8 +234,7 @@ class PrivateCodecsGenerator:
     ) -> Iterator[str]:
         has_depth_limit = self._layout.has_depth_limit(definition)
         depth_parameter = ", depth: int" if has_depth_limit else ""
-        self._out.raw(["", ""])
-        with self._out.block(f"def {name}({parameters}{depth_parameter}) -> {result}:"):
+        with self._out.definition(f"def {name}({parameters}{depth_parameter}) -> {result}:"):
             yield "depth - 1" if has_depth_limit else "_rt.MAX_DEPTH"
 
     def _write_depth_check(self, definition: Composite) -> None:
@@ -339,11 +333,10 @@ class ModuleDescription:
         """Write the function that returns the description."""
         if not self._types:
             return
-        out.lines += ["", ""]
-        with out.block("def _types() -> _rt.Description:"):
-            out.line('"""Return the types as data. They are read only to explain errors."""')
+        doc = "Return the types as data. They are read only to explain errors."
+        with out.definition("def _types() -> _rt.Description:", doc):
             out.line("from rpcgen_py import xdr_types as _t")
-            out.line()
+            out.separate()
             out.line(f"types = {format_tuple([_text(type_) for type_ in self._types.values()])}")
             modules = format_tuple([f"{prefix}_types" for prefix in sorted(self._module_prefixes)])
             out.line(f'return "{self._context.module.name}", types, {modules}')
