@@ -24,6 +24,7 @@ from tests.properties.codec_agreement import (
     check_agreement,
     compile_and_import,
 )
+from tests.rpcgen_py.compiler.compiling import assert_tidy
 
 pytestmark = [pytest.mark.slow, pytest.mark.never_retried]  # a rerun would get other inputs
 
@@ -120,7 +121,7 @@ def test_codecs_agree_with_dynamic(
         agree(type_)
 
 
-def test_generated_modules_pass_strict_mypy(
+def test_generated_modules_pass_ruff_and_mypy(
     request: pytest.FixtureRequest, root: Path, compile_source: Callable[[Path], CompiledUnit]
 ) -> None:
     sources = [
@@ -132,4 +133,5 @@ def test_generated_modules_pass_strict_mypy(
     ]
     for path in sources:
         compile_source(path)
+    assert_tidy(root)
     assert_strictly_typed(root)

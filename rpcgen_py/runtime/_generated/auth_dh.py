@@ -83,8 +83,9 @@ class authdh_verf(msgspec.Struct, frozen=True, gc=False):
         try:
             return cls(*_whole_8s4s(data))
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "authdh_verf", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "authdh_verf", data, 0, len(data), limit, fault
+            ) from None
 
 
 class authdh_server_verf(msgspec.Struct, frozen=True, gc=False):
@@ -104,8 +105,9 @@ class authdh_server_verf(msgspec.Struct, frozen=True, gc=False):
         try:
             return cls(*_whole_8sI(data))
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "authdh_server_verf", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "authdh_server_verf", data, 0, len(data), limit, fault
+            ) from None
 
 
 # Runs of words that codecs handle at once, named after a `struct` format.
@@ -143,8 +145,9 @@ def pack_authdh_cred(value: authdh_cred, limit: int = _rt.DEFAULT_LIMIT) -> byte
                 raise ValueError
             if len(fullname.w1) != 4:
                 raise ValueError
-            return _pack_iI_ns_8s4s_255[name_length](0, name_length, name, fullname.key,
-                    fullname.w1)
+            return _pack_iI_ns_8s4s_255[name_length](
+                0, name_length, name, fullname.key, fullname.w1
+            )
         if kind is authdh_cred_ADN_NICKNAME:
             return _pack_iI(1, arm.nickname)
         raise ValueError
@@ -152,8 +155,9 @@ def pack_authdh_cred(value: authdh_cred, limit: int = _rt.DEFAULT_LIMIT) -> byte
         raise _rt.explain_pack(_types, "authdh_cred", value, limit, fault) from None
 
 
-def unpack_authdh_cred(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[authdh_cred, int]:
+def unpack_authdh_cred(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[authdh_cred, int]:
     at = offset
     try:
         (namekind,) = _unpack_i(data, at)
@@ -179,45 +183,59 @@ def unpack_authdh_cred(data: bytes, offset: int, end: int,
             raise EOFError
         return result, at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "authdh_cred", data, offset, end, limit, fault,
-                unpack_authdh_cred) from None
+        raise _rt.explain_unpack(
+            _types, "authdh_cred", data, offset, end, limit, fault, unpack_authdh_cred
+        ) from None
 
 
-def unpack_authdh_verf(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[authdh_verf, int]:
+def unpack_authdh_verf(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[authdh_verf, int]:
     at = offset
     try:
         if at + 12 > end:
             raise EOFError
         return authdh_verf(*_unpack_8s4s(data, at)), at + 12
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "authdh_verf", data, offset, end, limit, fault,
-                unpack_authdh_verf) from None
+        raise _rt.explain_unpack(
+            _types, "authdh_verf", data, offset, end, limit, fault, unpack_authdh_verf
+        ) from None
 
 
-def unpack_authdh_server_verf(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[authdh_server_verf, int]:
+def unpack_authdh_server_verf(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[authdh_server_verf, int]:
     at = offset
     try:
         if at + 12 > end:
             raise EOFError
         return authdh_server_verf(*_unpack_8sI(data, at)), at + 12
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "authdh_server_verf", data, offset, end, limit, fault,
-                unpack_authdh_server_verf) from None
+        raise _rt.explain_unpack(
+            _types, "authdh_server_verf", data, offset, end, limit, fault, unpack_authdh_server_verf
+        ) from None
 
 
 def _types() -> _rt.Description:
     """Return the types as data. They are read only to explain errors."""
     from rpcgen_py import xdr_types as _t
 
-    types = (_t.Enum("authdh_namekind", (_t.EnumMember("ADN_FULLNAME", 0),
-            _t.EnumMember("ADN_NICKNAME", 1))), _t.struct("authdh_fullname", name=_t.String(255),
-            key=_t.FixedOpaque(8), w1=_t.FixedOpaque(4)), _t.union("authdh_cred",
-            _t.Field("namekind", _t.Ref("auth_dh", "authdh_namekind")), _t.arm(0,
-            fullname=_t.Ref("auth_dh", "authdh_fullname")), _t.arm(1, nickname=_t.UINT)),
-            _t.struct("authdh_verf", timestamp=_t.FixedOpaque(8), w2=_t.FixedOpaque(4)),
-            _t.struct("authdh_server_verf", timestamp_verf=_t.FixedOpaque(8), nickname=_t.UINT))
+    types = (
+        _t.Enum(
+            "authdh_namekind", (_t.EnumMember("ADN_FULLNAME", 0), _t.EnumMember("ADN_NICKNAME", 1))
+        ),
+        _t.struct(
+            "authdh_fullname", name=_t.String(255), key=_t.FixedOpaque(8), w1=_t.FixedOpaque(4)
+        ),
+        _t.union(
+            "authdh_cred",
+            _t.Field("namekind", _t.Ref("auth_dh", "authdh_namekind")),
+            _t.arm(0, fullname=_t.Ref("auth_dh", "authdh_fullname")),
+            _t.arm(1, nickname=_t.UINT),
+        ),
+        _t.struct("authdh_verf", timestamp=_t.FixedOpaque(8), w2=_t.FixedOpaque(4)),
+        _t.struct("authdh_server_verf", timestamp_verf=_t.FixedOpaque(8), nickname=_t.UINT),
+    )
     return "auth_dh", types, ()
 
 

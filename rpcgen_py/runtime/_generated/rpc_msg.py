@@ -101,8 +101,9 @@ class opaque_auth(msgspec.Struct, frozen=True, gc=False):
                 raise EOFError if end < at else ValueError
             return cls(flavor, body)
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "opaque_auth", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "opaque_auth", data, 0, len(data), limit, fault
+            ) from None
 
 
 class authsys_parms(msgspec.Struct, frozen=True, gc=False):
@@ -116,8 +117,9 @@ class authsys_parms(msgspec.Struct, frozen=True, gc=False):
 
     if typing.TYPE_CHECKING:
 
-        def __init__(self, stamp: int, machinename: str, uid: int, gid: int,
-                gids: typing.Collection[int]) -> None: ...
+        def __init__(
+            self, stamp: int, machinename: str, uid: int, gid: int, gids: typing.Collection[int]
+        ) -> None: ...
 
     def __post_init__(self) -> None:
         if self.gids.__class__ is not tuple:
@@ -134,8 +136,9 @@ class authsys_parms(msgspec.Struct, frozen=True, gc=False):
             if gids.__class__ is not tuple:
                 gids = _rt.to_tuple(gids)
             gids_count = len(gids)
-            head = _pack_2I_ns_3I_255[machinename_length](self.stamp, machinename_length,
-                    machinename, self.uid, self.gid, gids_count)
+            head = _pack_2I_ns_3I_255[machinename_length](
+                self.stamp, machinename_length, machinename, self.uid, self.gid, gids_count
+            )
             return head + _pack_nI_16[gids_count](*gids)
         except _rt.FAULTS as fault:
             raise _rt.explain_pack(_types, "authsys_parms", self, limit, fault) from None
@@ -163,8 +166,9 @@ class authsys_parms(msgspec.Struct, frozen=True, gc=False):
                 raise EOFError if end < at else ValueError
             return cls(stamp, machinename, uid, gid, gids)
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "authsys_parms", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "authsys_parms", data, 0, len(data), limit, fault
+            ) from None
 
 
 class call_body(msgspec.Struct, frozen=True, gc=False):
@@ -276,9 +280,19 @@ class rpc_msg(msgspec.Struct, frozen=True, gc=False):
                 verf = cbody.verf
                 body2 = verf.body
                 body2_length = len(body2)
-                head = _pack_Ii6I_ns_2I_400[body_length](self.xid, 0, cbody.rpcvers, cbody.prog,
-                        cbody.vers, cbody.proc, cred.flavor, body_length, body, verf.flavor,
-                        body2_length)
+                head = _pack_Ii6I_ns_2I_400[body_length](
+                    self.xid,
+                    0,
+                    cbody.rpcvers,
+                    cbody.prog,
+                    cbody.vers,
+                    cbody.proc,
+                    cred.flavor,
+                    body_length,
+                    body,
+                    verf.flavor,
+                    body2_length,
+                )
                 return head + _pack_ns_400[body2_length](body2)
             if kind is msg_body_REPLY:
                 arm2: typing.Any = arm.rbody
@@ -292,11 +306,27 @@ class rpc_msg(msgspec.Struct, frozen=True, gc=False):
                     kind3 = arm3.__class__
                     if kind3 is accepted_data_PROG_MISMATCH:
                         mismatch = arm3.mismatch
-                        return _pack_I2i2I_ns_i2I_400[body3_length](self.xid, 1, 0, verf2.flavor,
-                                body3_length, body3, 2, mismatch.low, mismatch.high)
+                        return _pack_I2i2I_ns_i2I_400[body3_length](
+                            self.xid,
+                            1,
+                            0,
+                            verf2.flavor,
+                            body3_length,
+                            body3,
+                            2,
+                            mismatch.low,
+                            mismatch.high,
+                        )
                     if kind3 is accepted_data_default:
-                        return _pack_I2i2I_ns_i_400[body3_length](self.xid, 1, 0, verf2.flavor,
-                                body3_length, body3, _accept_stat_of[arm3.stat.__index__()])
+                        return _pack_I2i2I_ns_i_400[body3_length](
+                            self.xid,
+                            1,
+                            0,
+                            verf2.flavor,
+                            body3_length,
+                            body3,
+                            _accept_stat_of[arm3.stat.__index__()],
+                        )
                     raise ValueError
                 if kind2 is reply_body_MSG_DENIED:
                     arm4: typing.Any = arm2.rreply
@@ -351,8 +381,9 @@ pack_authsys_parms = authsys_parms.to_xdr
 pack_rpc_msg = rpc_msg.to_xdr
 
 
-def unpack_opaque_auth(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[opaque_auth, int]:
+def unpack_opaque_auth(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[opaque_auth, int]:
     at = offset
     try:
         flavor, body_length = _unpack_2I(data, at)
@@ -365,12 +396,14 @@ def unpack_opaque_auth(data: bytes, offset: int, end: int,
             raise EOFError
         return opaque_auth(flavor, body), at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "opaque_auth", data, offset, end, limit, fault,
-                unpack_opaque_auth) from None
+        raise _rt.explain_unpack(
+            _types, "opaque_auth", data, offset, end, limit, fault, unpack_opaque_auth
+        ) from None
 
 
-def unpack_authsys_parms(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[authsys_parms, int]:
+def unpack_authsys_parms(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[authsys_parms, int]:
     at = offset
     try:
         unpack = _unpack_2I_text_3I[data[at + 7]]
@@ -392,8 +425,9 @@ def unpack_authsys_parms(data: bytes, offset: int, end: int,
             raise EOFError
         return authsys_parms(stamp, machinename, uid, gid, gids), at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "authsys_parms", data, offset, end, limit, fault,
-                unpack_authsys_parms) from None
+        raise _rt.explain_unpack(
+            _types, "authsys_parms", data, offset, end, limit, fault, unpack_authsys_parms
+        ) from None
 
 
 def pack_msg_body(value: msg_body, limit: int = _rt.DEFAULT_LIMIT) -> bytes:
@@ -408,8 +442,18 @@ def pack_msg_body(value: msg_body, limit: int = _rt.DEFAULT_LIMIT) -> bytes:
             verf = cbody.verf
             body2 = verf.body
             body2_length = len(body2)
-            head = _pack_i6I_ns_2I_400[body_length](0, cbody.rpcvers, cbody.prog, cbody.vers,
-                    cbody.proc, cred.flavor, body_length, body, verf.flavor, body2_length)
+            head = _pack_i6I_ns_2I_400[body_length](
+                0,
+                cbody.rpcvers,
+                cbody.prog,
+                cbody.vers,
+                cbody.proc,
+                cred.flavor,
+                body_length,
+                body,
+                verf.flavor,
+                body2_length,
+            )
             return head + _pack_ns_400[body2_length](body2)
         if kind is msg_body_REPLY:
             arm2: typing.Any = arm.rbody
@@ -423,11 +467,18 @@ def pack_msg_body(value: msg_body, limit: int = _rt.DEFAULT_LIMIT) -> bytes:
                 kind3 = arm3.__class__
                 if kind3 is accepted_data_PROG_MISMATCH:
                     mismatch = arm3.mismatch
-                    return _pack_2i2I_ns_i2I_400[body3_length](1, 0, verf2.flavor, body3_length,
-                            body3, 2, mismatch.low, mismatch.high)
+                    return _pack_2i2I_ns_i2I_400[body3_length](
+                        1, 0, verf2.flavor, body3_length, body3, 2, mismatch.low, mismatch.high
+                    )
                 if kind3 is accepted_data_default:
-                    return _pack_2i2I_ns_i_400[body3_length](1, 0, verf2.flavor, body3_length,
-                            body3, _accept_stat_of[arm3.stat.__index__()])
+                    return _pack_2i2I_ns_i_400[body3_length](
+                        1,
+                        0,
+                        verf2.flavor,
+                        body3_length,
+                        body3,
+                        _accept_stat_of[arm3.stat.__index__()],
+                    )
                 raise ValueError
             if kind2 is reply_body_MSG_DENIED:
                 arm4: typing.Any = arm2.rreply
@@ -444,8 +495,9 @@ def pack_msg_body(value: msg_body, limit: int = _rt.DEFAULT_LIMIT) -> bytes:
         raise _rt.explain_pack(_types, "msg_body", value, limit, fault) from None
 
 
-def unpack_msg_body(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[msg_body, int]:
+def unpack_msg_body(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[msg_body, int]:
     at = offset
     try:
         (mtype,) = _unpack_i(data, at)
@@ -463,8 +515,16 @@ def unpack_msg_body(data: bytes, offset: int, end: int,
             at += 8
             body2 = b"" + data[at : at + body_length2]
             at += (body_length2 + 3) & -4
-            result = msg_body_CALL(call_body(rpcvers, prog, vers, proc, opaque_auth(flavor, body),
-                    opaque_auth(flavor2, body2)))
+            result = msg_body_CALL(
+                call_body(
+                    rpcvers,
+                    prog,
+                    vers,
+                    proc,
+                    opaque_auth(flavor, body),
+                    opaque_auth(flavor2, body2),
+                )
+            )
         elif mtype == 1:
             (stat,) = _unpack_i(data, at + 4)
             rbody: reply_body
@@ -508,12 +568,14 @@ def unpack_msg_body(data: bytes, offset: int, end: int,
             raise EOFError
         return result, at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "msg_body", data, offset, end, limit, fault,
-                unpack_msg_body) from None
+        raise _rt.explain_unpack(
+            _types, "msg_body", data, offset, end, limit, fault, unpack_msg_body
+        ) from None
 
 
-def unpack_rpc_msg(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[rpc_msg, int]:
+def unpack_rpc_msg(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[rpc_msg, int]:
     at = offset
     try:
         xid, mtype = _unpack_Ii(data, at)
@@ -531,8 +593,16 @@ def unpack_rpc_msg(data: bytes, offset: int, end: int,
             at += 8
             body3 = b"" + data[at : at + body_length2]
             at += (body_length2 + 3) & -4
-            body = msg_body_CALL(call_body(rpcvers, prog, vers, proc, opaque_auth(flavor, body2),
-                    opaque_auth(flavor2, body3)))
+            body = msg_body_CALL(
+                call_body(
+                    rpcvers,
+                    prog,
+                    vers,
+                    proc,
+                    opaque_auth(flavor, body2),
+                    opaque_auth(flavor2, body3),
+                )
+            )
         elif mtype == 1:
             (stat,) = _unpack_i(data, at + 8)
             rbody: reply_body
@@ -576,47 +646,110 @@ def unpack_rpc_msg(data: bytes, offset: int, end: int,
             raise EOFError
         return rpc_msg(xid, body), at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "rpc_msg", data, offset, end, limit, fault,
-                unpack_rpc_msg) from None
+        raise _rt.explain_unpack(
+            _types, "rpc_msg", data, offset, end, limit, fault, unpack_rpc_msg
+        ) from None
 
 
 def _types() -> _rt.Description:
     """Return the types as data. They are read only to explain errors."""
     from rpcgen_py import xdr_types as _t
 
-    types = (_t.Enum("auth_flavor", (_t.EnumMember("AUTH_NONE", 0), _t.EnumMember("AUTH_SYS", 1),
-            _t.EnumMember("AUTH_SHORT", 2), _t.EnumMember("AUTH_DH", 3),
-            _t.EnumMember("RPCSEC_GSS", 6))), _t.struct("opaque_auth", flavor=_t.UINT,
-            body=_t.Opaque(400)), _t.struct("authsys_parms", stamp=_t.UINT,
-            machinename=_t.String(255), uid=_t.UINT, gid=_t.UINT, gids=_t.Array(_t.UINT, 16)),
-            _t.Enum("msg_type", (_t.EnumMember("CALL", 0), _t.EnumMember("REPLY", 1))),
-            _t.Enum("reply_stat", (_t.EnumMember("MSG_ACCEPTED", 0), _t.EnumMember("MSG_DENIED",
-            1))), _t.Enum("accept_stat", (_t.EnumMember("SUCCESS", 0),
-            _t.EnumMember("PROG_UNAVAIL", 1), _t.EnumMember("PROG_MISMATCH", 2),
-            _t.EnumMember("PROC_UNAVAIL", 3), _t.EnumMember("GARBAGE_ARGS", 4),
-            _t.EnumMember("SYSTEM_ERR", 5))), _t.Enum("reject_stat",
-            (_t.EnumMember("RPC_MISMATCH", 0), _t.EnumMember("AUTH_ERROR", 1))),
-            _t.Enum("auth_stat", (_t.EnumMember("AUTH_OK", 0), _t.EnumMember("AUTH_BADCRED", 1),
-            _t.EnumMember("AUTH_REJECTEDCRED", 2), _t.EnumMember("AUTH_BADVERF", 3),
-            _t.EnumMember("AUTH_REJECTEDVERF", 4), _t.EnumMember("AUTH_TOOWEAK", 5),
-            _t.EnumMember("AUTH_INVALIDRESP", 6), _t.EnumMember("AUTH_FAILED", 7),
-            _t.EnumMember("AUTH_KERB_GENERIC", 8), _t.EnumMember("AUTH_TIMEEXPIRE", 9),
-            _t.EnumMember("AUTH_TKT_FILE", 10), _t.EnumMember("AUTH_DECODE", 11),
-            _t.EnumMember("AUTH_NET_ADDR", 12), _t.EnumMember("RPCSEC_GSS_CREDPROBLEM", 13),
-            _t.EnumMember("RPCSEC_GSS_CTXPROBLEM", 14))), _t.struct("call_body", rpcvers=_t.UINT,
-            prog=_t.UINT, vers=_t.UINT, proc=_t.UINT, cred=_t.Ref("rpc_msg", "opaque_auth"),
-            verf=_t.Ref("rpc_msg", "opaque_auth")), _t.struct("mismatch_info", low=_t.UINT,
-            high=_t.UINT), _t.union("accepted_data", _t.Field("stat", _t.Ref("rpc_msg",
-            "accept_stat")), _t.arm(2, mismatch=_t.Ref("rpc_msg", "mismatch_info")), _t.arm()),
-            _t.struct("accepted_reply", verf=_t.Ref("rpc_msg", "opaque_auth"),
-            data=_t.Ref("rpc_msg", "accepted_data")), _t.union("rejected_reply", _t.Field("stat",
-            _t.Ref("rpc_msg", "reject_stat")), _t.arm(0, mismatch=_t.Ref("rpc_msg",
-            "mismatch_info")), _t.arm(1, reason=_t.UINT)), _t.union("reply_body", _t.Field("stat",
-            _t.Ref("rpc_msg", "reply_stat")), _t.arm(0, areply=_t.Ref("rpc_msg",
-            "accepted_reply")), _t.arm(1, rreply=_t.Ref("rpc_msg", "rejected_reply"))),
-            _t.union("msg_body", _t.Field("mtype", _t.Ref("rpc_msg", "msg_type")), _t.arm(0,
-            cbody=_t.Ref("rpc_msg", "call_body")), _t.arm(1, rbody=_t.Ref("rpc_msg",
-            "reply_body"))), _t.struct("rpc_msg", xid=_t.UINT, body=_t.Ref("rpc_msg", "msg_body")))
+    types = (
+        _t.Enum(
+            "auth_flavor",
+            (
+                _t.EnumMember("AUTH_NONE", 0),
+                _t.EnumMember("AUTH_SYS", 1),
+                _t.EnumMember("AUTH_SHORT", 2),
+                _t.EnumMember("AUTH_DH", 3),
+                _t.EnumMember("RPCSEC_GSS", 6),
+            ),
+        ),
+        _t.struct("opaque_auth", flavor=_t.UINT, body=_t.Opaque(400)),
+        _t.struct(
+            "authsys_parms",
+            stamp=_t.UINT,
+            machinename=_t.String(255),
+            uid=_t.UINT,
+            gid=_t.UINT,
+            gids=_t.Array(_t.UINT, 16),
+        ),
+        _t.Enum("msg_type", (_t.EnumMember("CALL", 0), _t.EnumMember("REPLY", 1))),
+        _t.Enum("reply_stat", (_t.EnumMember("MSG_ACCEPTED", 0), _t.EnumMember("MSG_DENIED", 1))),
+        _t.Enum(
+            "accept_stat",
+            (
+                _t.EnumMember("SUCCESS", 0),
+                _t.EnumMember("PROG_UNAVAIL", 1),
+                _t.EnumMember("PROG_MISMATCH", 2),
+                _t.EnumMember("PROC_UNAVAIL", 3),
+                _t.EnumMember("GARBAGE_ARGS", 4),
+                _t.EnumMember("SYSTEM_ERR", 5),
+            ),
+        ),
+        _t.Enum("reject_stat", (_t.EnumMember("RPC_MISMATCH", 0), _t.EnumMember("AUTH_ERROR", 1))),
+        _t.Enum(
+            "auth_stat",
+            (
+                _t.EnumMember("AUTH_OK", 0),
+                _t.EnumMember("AUTH_BADCRED", 1),
+                _t.EnumMember("AUTH_REJECTEDCRED", 2),
+                _t.EnumMember("AUTH_BADVERF", 3),
+                _t.EnumMember("AUTH_REJECTEDVERF", 4),
+                _t.EnumMember("AUTH_TOOWEAK", 5),
+                _t.EnumMember("AUTH_INVALIDRESP", 6),
+                _t.EnumMember("AUTH_FAILED", 7),
+                _t.EnumMember("AUTH_KERB_GENERIC", 8),
+                _t.EnumMember("AUTH_TIMEEXPIRE", 9),
+                _t.EnumMember("AUTH_TKT_FILE", 10),
+                _t.EnumMember("AUTH_DECODE", 11),
+                _t.EnumMember("AUTH_NET_ADDR", 12),
+                _t.EnumMember("RPCSEC_GSS_CREDPROBLEM", 13),
+                _t.EnumMember("RPCSEC_GSS_CTXPROBLEM", 14),
+            ),
+        ),
+        _t.struct(
+            "call_body",
+            rpcvers=_t.UINT,
+            prog=_t.UINT,
+            vers=_t.UINT,
+            proc=_t.UINT,
+            cred=_t.Ref("rpc_msg", "opaque_auth"),
+            verf=_t.Ref("rpc_msg", "opaque_auth"),
+        ),
+        _t.struct("mismatch_info", low=_t.UINT, high=_t.UINT),
+        _t.union(
+            "accepted_data",
+            _t.Field("stat", _t.Ref("rpc_msg", "accept_stat")),
+            _t.arm(2, mismatch=_t.Ref("rpc_msg", "mismatch_info")),
+            _t.arm(),
+        ),
+        _t.struct(
+            "accepted_reply",
+            verf=_t.Ref("rpc_msg", "opaque_auth"),
+            data=_t.Ref("rpc_msg", "accepted_data"),
+        ),
+        _t.union(
+            "rejected_reply",
+            _t.Field("stat", _t.Ref("rpc_msg", "reject_stat")),
+            _t.arm(0, mismatch=_t.Ref("rpc_msg", "mismatch_info")),
+            _t.arm(1, reason=_t.UINT),
+        ),
+        _t.union(
+            "reply_body",
+            _t.Field("stat", _t.Ref("rpc_msg", "reply_stat")),
+            _t.arm(0, areply=_t.Ref("rpc_msg", "accepted_reply")),
+            _t.arm(1, rreply=_t.Ref("rpc_msg", "rejected_reply")),
+        ),
+        _t.union(
+            "msg_body",
+            _t.Field("mtype", _t.Ref("rpc_msg", "msg_type")),
+            _t.arm(0, cbody=_t.Ref("rpc_msg", "call_body")),
+            _t.arm(1, rbody=_t.Ref("rpc_msg", "reply_body")),
+        ),
+        _t.struct("rpc_msg", xid=_t.UINT, body=_t.Ref("rpc_msg", "msg_body")),
+    )
     return "rpc_msg", types, ()
 
 

@@ -51,8 +51,9 @@ class rpc_gss_cred(msgspec.Struct, frozen=True, gc=False):
             handle_length = len(handle)
             if handle_length > limit:
                 raise ValueError
-            return _pack_5I_ns[handle_length](self.vers, self.proc, self.seq_num, self.service,
-                    handle_length, handle)
+            return _pack_5I_ns[handle_length](
+                self.vers, self.proc, self.seq_num, self.service, handle_length, handle
+            )
         except _rt.FAULTS as fault:
             raise _rt.explain_pack(_types, "rpc_gss_cred", self, limit, fault) from None
 
@@ -70,8 +71,9 @@ class rpc_gss_cred(msgspec.Struct, frozen=True, gc=False):
                 raise EOFError if end < at else ValueError
             return cls(vers, proc, seq_num, service, handle)
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "rpc_gss_cred", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "rpc_gss_cred", data, 0, len(data), limit, fault
+            ) from None
 
 
 class rpc_gss_init_arg(msgspec.Struct, frozen=True, gc=False):
@@ -103,8 +105,9 @@ class rpc_gss_init_arg(msgspec.Struct, frozen=True, gc=False):
                 raise EOFError if end < at else ValueError
             return cls(gss_token)
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "rpc_gss_init_arg", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "rpc_gss_init_arg", data, 0, len(data), limit, fault
+            ) from None
 
 
 class rpc_gss_init_res(msgspec.Struct, frozen=True, gc=False):
@@ -124,8 +127,14 @@ class rpc_gss_init_res(msgspec.Struct, frozen=True, gc=False):
             gss_token_length = len(gss_token)
             if gss_token_length > limit:
                 raise ValueError
-            head = _pack_I_ns_4I[handle_length](handle_length, handle, self.gss_major,
-                    self.gss_minor, self.seq_window, gss_token_length)
+            head = _pack_I_ns_4I[handle_length](
+                handle_length,
+                handle,
+                self.gss_major,
+                self.gss_minor,
+                self.seq_window,
+                gss_token_length,
+            )
             return head + _pack_ns[gss_token_length](gss_token)
         except _rt.FAULTS as fault:
             raise _rt.explain_pack(_types, "rpc_gss_init_res", self, limit, fault) from None
@@ -150,8 +159,9 @@ class rpc_gss_init_res(msgspec.Struct, frozen=True, gc=False):
                 raise EOFError if end < at else ValueError
             return cls(handle, gss_major, gss_minor, seq_window, gss_token)
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "rpc_gss_init_res", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "rpc_gss_init_res", data, 0, len(data), limit, fault
+            ) from None
 
 
 class rpc_gss_integ_data(msgspec.Struct, frozen=True, gc=False):
@@ -170,8 +180,9 @@ class rpc_gss_integ_data(msgspec.Struct, frozen=True, gc=False):
             checksum_length = len(checksum)
             if checksum_length > limit:
                 raise ValueError
-            head = _pack_I_ns_I[databody_integ_length](databody_integ_length, databody_integ,
-                    checksum_length)
+            head = _pack_I_ns_I[databody_integ_length](
+                databody_integ_length, databody_integ, checksum_length
+            )
             return head + _pack_ns[checksum_length](checksum)
         except _rt.FAULTS as fault:
             raise _rt.explain_pack(_types, "rpc_gss_integ_data", self, limit, fault) from None
@@ -196,8 +207,9 @@ class rpc_gss_integ_data(msgspec.Struct, frozen=True, gc=False):
                 raise EOFError if end < at else ValueError
             return cls(databody_integ, checksum)
         except _rt.FAULTS as fault:
-            raise _rt.explain_unpack(_types, "rpc_gss_integ_data", data, 0, len(data), limit,
-                    fault) from None
+            raise _rt.explain_unpack(
+                _types, "rpc_gss_integ_data", data, 0, len(data), limit, fault
+            ) from None
 
 
 # Runs of words that codecs handle at once, named after a `struct` format.
@@ -218,8 +230,9 @@ pack_rpc_gss_init_res = rpc_gss_init_res.to_xdr
 pack_rpc_gss_integ_data = rpc_gss_integ_data.to_xdr
 
 
-def unpack_rpc_gss_cred(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[rpc_gss_cred, int]:
+def unpack_rpc_gss_cred(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[rpc_gss_cred, int]:
     at = offset
     try:
         vers, proc, seq_num, service, handle_length = _unpack_5I(data, at)
@@ -232,12 +245,14 @@ def unpack_rpc_gss_cred(data: bytes, offset: int, end: int,
             raise EOFError
         return rpc_gss_cred(vers, proc, seq_num, service, handle), at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "rpc_gss_cred", data, offset, end, limit, fault,
-                unpack_rpc_gss_cred) from None
+        raise _rt.explain_unpack(
+            _types, "rpc_gss_cred", data, offset, end, limit, fault, unpack_rpc_gss_cred
+        ) from None
 
 
-def unpack_rpc_gss_init_arg(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[rpc_gss_init_arg, int]:
+def unpack_rpc_gss_init_arg(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[rpc_gss_init_arg, int]:
     at = offset
     try:
         (gss_token_length,) = _unpack_I(data, at)
@@ -250,12 +265,14 @@ def unpack_rpc_gss_init_arg(data: bytes, offset: int, end: int,
             raise EOFError
         return rpc_gss_init_arg(gss_token), at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "rpc_gss_init_arg", data, offset, end, limit, fault,
-                unpack_rpc_gss_init_arg) from None
+        raise _rt.explain_unpack(
+            _types, "rpc_gss_init_arg", data, offset, end, limit, fault, unpack_rpc_gss_init_arg
+        ) from None
 
 
-def unpack_rpc_gss_init_res(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[rpc_gss_init_res, int]:
+def unpack_rpc_gss_init_res(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[rpc_gss_init_res, int]:
     at = offset
     try:
         (handle_length,) = _unpack_I(data, at)
@@ -274,12 +291,14 @@ def unpack_rpc_gss_init_res(data: bytes, offset: int, end: int,
             raise EOFError
         return rpc_gss_init_res(handle, gss_major, gss_minor, seq_window, gss_token), at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "rpc_gss_init_res", data, offset, end, limit, fault,
-                unpack_rpc_gss_init_res) from None
+        raise _rt.explain_unpack(
+            _types, "rpc_gss_init_res", data, offset, end, limit, fault, unpack_rpc_gss_init_res
+        ) from None
 
 
-def unpack_rpc_gss_integ_data(data: bytes, offset: int, end: int,
-        limit: int = _rt.DEFAULT_LIMIT) -> tuple[rpc_gss_integ_data, int]:
+def unpack_rpc_gss_integ_data(
+    data: bytes, offset: int, end: int, limit: int = _rt.DEFAULT_LIMIT
+) -> tuple[rpc_gss_integ_data, int]:
     at = offset
     try:
         (databody_integ_length,) = _unpack_I(data, at)
@@ -298,25 +317,52 @@ def unpack_rpc_gss_integ_data(data: bytes, offset: int, end: int,
             raise EOFError
         return rpc_gss_integ_data(databody_integ, checksum), at
     except _rt.FAULTS as fault:
-        raise _rt.explain_unpack(_types, "rpc_gss_integ_data", data, offset, end, limit, fault,
-                unpack_rpc_gss_integ_data) from None
+        raise _rt.explain_unpack(
+            _types, "rpc_gss_integ_data", data, offset, end, limit, fault, unpack_rpc_gss_integ_data
+        ) from None
 
 
 def _types() -> _rt.Description:
     """Return the types as data. They are read only to explain errors."""
     from rpcgen_py import xdr_types as _t
 
-    types = (_t.Enum("rpc_gss_proc", (_t.EnumMember("RPCSEC_GSS_DATA", 0),
-            _t.EnumMember("RPCSEC_GSS_INIT", 1), _t.EnumMember("RPCSEC_GSS_CONTINUE_INIT", 2),
-            _t.EnumMember("RPCSEC_GSS_DESTROY", 3))), _t.Enum("rpc_gss_service",
-            (_t.EnumMember("rpc_gss_svc_none", 1), _t.EnumMember("rpc_gss_svc_integrity", 2),
-            _t.EnumMember("rpc_gss_svc_privacy", 3))), _t.struct("rpc_gss_cred", vers=_t.UINT,
-            proc=_t.UINT, seq_num=_t.UINT, service=_t.UINT, handle=_t.Opaque(None)),
-            _t.struct("rpc_gss_init_arg", gss_token=_t.Opaque(None)),
-            _t.struct("rpc_gss_init_res", handle=_t.Opaque(None), gss_major=_t.UINT,
-            gss_minor=_t.UINT, seq_window=_t.UINT, gss_token=_t.Opaque(None)),
-            _t.struct("rpc_gss_integ_data", databody_integ=_t.Opaque(None),
-            checksum=_t.Opaque(None)))
+    types = (
+        _t.Enum(
+            "rpc_gss_proc",
+            (
+                _t.EnumMember("RPCSEC_GSS_DATA", 0),
+                _t.EnumMember("RPCSEC_GSS_INIT", 1),
+                _t.EnumMember("RPCSEC_GSS_CONTINUE_INIT", 2),
+                _t.EnumMember("RPCSEC_GSS_DESTROY", 3),
+            ),
+        ),
+        _t.Enum(
+            "rpc_gss_service",
+            (
+                _t.EnumMember("rpc_gss_svc_none", 1),
+                _t.EnumMember("rpc_gss_svc_integrity", 2),
+                _t.EnumMember("rpc_gss_svc_privacy", 3),
+            ),
+        ),
+        _t.struct(
+            "rpc_gss_cred",
+            vers=_t.UINT,
+            proc=_t.UINT,
+            seq_num=_t.UINT,
+            service=_t.UINT,
+            handle=_t.Opaque(None),
+        ),
+        _t.struct("rpc_gss_init_arg", gss_token=_t.Opaque(None)),
+        _t.struct(
+            "rpc_gss_init_res",
+            handle=_t.Opaque(None),
+            gss_major=_t.UINT,
+            gss_minor=_t.UINT,
+            seq_window=_t.UINT,
+            gss_token=_t.Opaque(None),
+        ),
+        _t.struct("rpc_gss_integ_data", databody_integ=_t.Opaque(None), checksum=_t.Opaque(None)),
+    )
     return "rpcsec_gss", types, ()
 
 

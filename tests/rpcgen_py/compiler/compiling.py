@@ -21,6 +21,8 @@ from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.diagnostics import CompileError, Diagnostic
 from rpcgen_py.compiler.frontend import load
 from rpcgen_py.compiler.generate_module import generate
+from rpcgen_py.compiler.line_breaks import WIDTH
+from tests.machine import require
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -55,6 +57,26 @@ def check_types(directory: Path, checker: str, source: str, program: str) -> Non
     error_lines = {int(error.split(":")[1]) for error in errors}  # FILE:LINE: error: ...
     wrong_lines = {n for n, line in enumerate(program.splitlines(), 1) if "# wrong" in line}
     assert error_lines == wrong_lines, process.stdout + process.stderr
+
+
+def assert_tidy(directory: Path) -> None:
+    """Assert that the modules under `directory` have exact imports and the layout of ruff.
+
+    Ruff may change up to 1 % of the lines, because we leave docstrings as the source has them.
+    """
+    require("dev extra")
+
+    def run_ruff(*arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "ruff", *arguments, "--isolated", "--no-cache", "."]
+        return subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+
+    linter = run_ruff("check", "--select=F401,F821")
+    assert linter.returncode == 0, linter.stdout + linter.stderr
+    formatter = run_ruff("format", "--diff", f"--line-length={WIDTH}")
+    assert formatter.returncode in {0, 1}, formatter.stderr
+    changed_lines = max(formatter.stdout.count("\n-"), formatter.stdout.count("\n+"))
+    total_lines = sum(path.read_bytes().count(b"\n") for path in directory.rglob("*.py"))
+    assert changed_lines < total_lines / 100, formatter.stdout
 
 
 def write_package(
