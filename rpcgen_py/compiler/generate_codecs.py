@@ -114,8 +114,7 @@ class CodecsGenerator:
 
     def write_decoder_end(self, reader: DecoderBodyWriter, value: str) -> None:
         """Write the end of a decoder: check that the data was long enough, and return the value."""
-        with self._out.block(f"if {reader.position()} > end:"):
-            self._out.line("raise EOFError")
+        self._out.raise_if(f"{reader.position()} > end", "EOFError")
         self._out.line(f"return {value}, {reader.position()}")
 
     @contextmanager
@@ -240,8 +239,7 @@ class PrivateCodecsGenerator:
     def _write_depth_check(self, definition: Composite) -> None:
         """Write the statement that rejects a value that is nested too deeply."""
         if self._layout.has_depth_limit(definition):
-            with self._out.block("if not depth:"):
-                self._out.line("raise ValueError")
+            self._out.raise_if("not depth")
 
     # ------------------------------------------------------------------ structs and unions
 
