@@ -1,8 +1,7 @@
 """Line breaks for generated code, placed where `ruff format` would leave them.
 
 A line that is too long is split at its loosest operators, or else inside one pair of brackets. Each
-part is then split in the same way, until it fits or has no place left to break. The text is scanned
-once for each level of brackets, whose depth the front end limits.
+part is then split in the same way, until it fits or has no place left to break.
 
 Only whitespace, redundant parentheses and trailing commas are added, so the syntax tree never
 changes. The rules cover the statements that the generators write, not all of Python.
@@ -82,6 +81,9 @@ def _break_brackets(text: str, indent: str) -> list[str]:
 
 def _break_expression(text: str, indent: str, *, is_literal: bool = False) -> list[str]:
     """Return the lines of an expression, or of a list of them, that stands in brackets."""
+    # Nothing can fit any more. Each level scans its text, so this also keeps the time linear.
+    if len(indent) >= WIDTH:
+        return [indent + text]
     if _fits(text, indent) and not is_literal:
         return [indent + text]
     outline = _outline(text)
