@@ -217,7 +217,6 @@ PUBLIC_NAMES = {
         "MemoryQuota": "rpcgen_py.runtime.transport.limits",
         "PLAIN_SUCCESS": "rpcgen_py.runtime.wire.precomputed_headers",
         "PendingCall": "rpcgen_py.runtime.protocol.client_core",
-        "PicklableError": "rpcgen_py.pickling",
         "RPCBIND_PORT": "rpcgen_py.runtime.rpcbind.locate",
         "RateLimitFilter": "rpcgen_py.runtime.process.rate_limited_log",
         "Receiver": "rpcgen_py.runtime.transport.aio.sockets",
