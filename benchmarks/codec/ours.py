@@ -9,8 +9,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from rpcgen_py.compiler.codegen.generate_module import generate
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import generate
 
 
 def _load_messages() -> ModuleType:

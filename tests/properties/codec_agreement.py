@@ -21,8 +21,8 @@ from hypothesis import strategies as st
 
 from rpcgen_py import from_dict, to_dict
 from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.codegen.generate_module import generate
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import generate
 from rpcgen_py.dynamic.dicts import GeneratedValue
 from rpcgen_py.dynamic.json_values import dumps, from_json, loads, to_json
 from rpcgen_py.runtime.errors import XdrError

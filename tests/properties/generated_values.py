@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.module_context import ModuleNames, arm_suffix
+from rpcgen_py.compiler.codegen.module_context import ModuleNames, arm_suffix
 from rpcgen_py.runtime.xdr.interpreter.types import (
     Encodable,
     Walk,

@@ -13,9 +13,10 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
 from rpcgen_py.cli.comparison import Comparison
-from rpcgen_py.compiler import ir, recursion
+from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.diagnostics import Report
 from rpcgen_py.compiler.frontend import load
+from rpcgen_py.compiler.semantics import recursion
 from rpcgen_py.runtime.xdr.interpreter.codec import decode, encode
 from rpcgen_py.runtime.xdr.interpreter.types import (
     arm_key,

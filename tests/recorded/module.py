@@ -5,8 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from rpcgen_py.compiler.codegen.generate_module import generate
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import generate
 from tests.recorded.versions import HERE
 
 

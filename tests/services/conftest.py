@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from rpcgen_py.compiler.codegen.generate_module import generate
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import generate
 from tests.rpcgen_py.compiler.compiling import import_modules, new_package
 
 if TYPE_CHECKING:

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.codegen.generate_module import generate
+from rpcgen_py.compiler.codegen.line_breaks import WIDTH
 from rpcgen_py.compiler.diagnostics import CompileError, Diagnostic
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import generate
-from rpcgen_py.compiler.line_breaks import WIDTH
 from tests.machine import require
 
 if TYPE_CHECKING:

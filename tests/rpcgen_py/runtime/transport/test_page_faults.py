@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from rpcgen_py.compiler.codegen.generate_module import generate
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import generate
 
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
 

@@ -14,18 +14,22 @@ from dataclasses import fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.decoder_bodies import DecoderBodyWriter
-from rpcgen_py.compiler.emitter import explain_pack_errors, explain_unpack_errors, format_tuple
-from rpcgen_py.compiler.encoder_bodies import EncoderBodyWriter, WriteScalar
-from rpcgen_py.compiler.module_context import LOCAL_RESERVED, NameAllocator, local_name
+from rpcgen_py.compiler.codegen.decoder_bodies import DecoderBodyWriter
+from rpcgen_py.compiler.codegen.emitter import (
+    explain_pack_errors,
+    explain_unpack_errors,
+    format_tuple,
+)
+from rpcgen_py.compiler.codegen.encoder_bodies import EncoderBodyWriter, WriteScalar
+from rpcgen_py.compiler.codegen.module_context import LOCAL_RESERVED, NameAllocator, local_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from rpcgen_py.compiler.emitter import Emitter
-    from rpcgen_py.compiler.encoder_bodies import Step
-    from rpcgen_py.compiler.layout import Composite
-    from rpcgen_py.compiler.module_context import ModuleContext
+    from rpcgen_py.compiler.codegen.emitter import Emitter
+    from rpcgen_py.compiler.codegen.encoder_bodies import Step
+    from rpcgen_py.compiler.codegen.layout import Composite
+    from rpcgen_py.compiler.codegen.module_context import ModuleContext
 
 
 class CodecsGenerator:

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from rpcgen_py.compiler import line_breaks
+from rpcgen_py.compiler.codegen import line_breaks
+from rpcgen_py.compiler.codegen.generate_module import API_VERSION, generate
 from rpcgen_py.compiler.frontend import load
-from rpcgen_py.compiler.generate_module import API_VERSION, generate
 from rpcgen_py.runtime.generated import require_api
 from tests.rpcgen_py.compiler.compiling import assert_tidy, write_package
 from tests.rpcgen_py.compiler.mapping_sources import (
@@ -28,7 +28,7 @@ from tests.rpcgen_py.compiler.mapping_sources import (
 if TYPE_CHECKING:
     from tests.rpcgen_py.conftest import CompileText
 
-PROJECT = Path(__file__).parents[3]
+PROJECT = Path(__file__).parents[4]
 ISORT_OPTIONS = ["--config", "lint.isort.known-first-party = ['rpcgen_py']"]
 
 

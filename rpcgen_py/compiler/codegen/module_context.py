@@ -8,12 +8,12 @@ import re
 from typing import TYPE_CHECKING, Final, Literal
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.layout import Layout
+from rpcgen_py.compiler.codegen.layout import Layout
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from rpcgen_py.compiler.layout import Composite
+    from rpcgen_py.compiler.codegen.layout import Composite
 
 _ANNOTATION_BUILTINS: Final = frozenset({"int", "bool", "float", "str", "bytes", "tuple"})
 

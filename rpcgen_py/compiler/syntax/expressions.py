@@ -12,14 +12,14 @@ import operator
 import re
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.compiler import ast
-from rpcgen_py.compiler.lexer import Cursor, ParseError
+from rpcgen_py.compiler.syntax import ast
+from rpcgen_py.compiler.syntax.lexer import Cursor, ParseError
 from rpcgen_py.pickling import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from rpcgen_py.compiler.lexer import Token
+    from rpcgen_py.compiler.syntax.lexer import Token
 
 MAX_BITS: Final = 512
 MAX_OPERATORS: Final = 64

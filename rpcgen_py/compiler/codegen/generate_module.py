@@ -7,10 +7,10 @@ from keyword import iskeyword
 from typing import TYPE_CHECKING, Final
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.emitter import Emitter, format_docstring, format_tuple
-from rpcgen_py.compiler.generate_codecs import CodecsGenerator
-from rpcgen_py.compiler.generate_types import TypesGenerator
-from rpcgen_py.compiler.module_context import ModuleContext
+from rpcgen_py.compiler.codegen.emitter import Emitter, format_docstring, format_tuple
+from rpcgen_py.compiler.codegen.generate_codecs import CodecsGenerator
+from rpcgen_py.compiler.codegen.generate_types import TypesGenerator
+from rpcgen_py.compiler.codegen.module_context import ModuleContext
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

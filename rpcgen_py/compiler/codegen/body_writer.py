@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.compiler.emitter import constant_name
-from rpcgen_py.compiler.module_context import LOCAL_RESERVED, NameAllocator, local_name
+from rpcgen_py.compiler.codegen.emitter import constant_name
+from rpcgen_py.compiler.codegen.module_context import LOCAL_RESERVED, NameAllocator, local_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from rpcgen_py.compiler import ir
-    from rpcgen_py.compiler.emitter import Emitter
-    from rpcgen_py.compiler.module_context import ModuleContext
+    from rpcgen_py.compiler.codegen.emitter import Emitter
+    from rpcgen_py.compiler.codegen.module_context import ModuleContext
 
 MAX_COPIES: Final = 4
 """Maximum number of branches a union can have for the scalars next to it to be copied into each."""

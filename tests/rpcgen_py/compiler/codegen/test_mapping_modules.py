@@ -266,7 +266,7 @@ def test_name_after_definition_is_ignored(compile_text: CompileText) -> None:
 
 
 def test_every_documented_row_has_a_test() -> None:
-    texts = [path.read_text() for path in Path(__file__).parent.glob("test_*.py")]
+    texts = [path.read_text() for path in Path(__file__).parents[1].rglob("test_*.py")]
     rows = {
         ast.literal_eval(row)
         for text in texts

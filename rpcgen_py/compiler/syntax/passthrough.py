@@ -13,10 +13,11 @@ from bisect import bisect
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.compiler import ast, ir
-from rpcgen_py.compiler.expressions import parse_constant
-from rpcgen_py.compiler.lexer import Token
-from rpcgen_py.compiler.parser import TYPE_KEYWORDS
+from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.syntax import ast
+from rpcgen_py.compiler.syntax.expressions import parse_constant
+from rpcgen_py.compiler.syntax.lexer import Token
+from rpcgen_py.compiler.syntax.parser import TYPE_KEYWORDS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

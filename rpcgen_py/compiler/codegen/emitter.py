@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
-from rpcgen_py.compiler.line_breaks import INDENT, break_statement
+from rpcgen_py.compiler.codegen.line_breaks import INDENT, break_statement
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

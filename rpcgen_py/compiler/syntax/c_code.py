@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from rpcgen_py.compiler.c_headers import END_MARK, USE_MARK
-from rpcgen_py.compiler.modules import PERCENT_INCLUDE
+from rpcgen_py.compiler.syntax.c_headers import END_MARK, USE_MARK
+from rpcgen_py.compiler.syntax.modules import PERCENT_INCLUDE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from rpcgen_py.compiler.modules import ModuleReader, ModuleSource
     from rpcgen_py.compiler.source import PercentLines
+    from rpcgen_py.compiler.syntax.modules import ModuleReader, ModuleSource
 
 
 class CCode:

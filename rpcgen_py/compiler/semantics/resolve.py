@@ -5,19 +5,20 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
-from rpcgen_py.compiler import ast, ir
-from rpcgen_py.compiler.scope import ExternalName
-from rpcgen_py.compiler.symbols import ADVICE_TO_SCOPE, Symbol
+from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.semantics.scope import ExternalName
+from rpcgen_py.compiler.semantics.symbols import ADVICE_TO_SCOPE, Symbol
+from rpcgen_py.compiler.syntax import ast
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from rpcgen_py.compiler.constants import Constants
     from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.modules import ModuleSource
-    from rpcgen_py.compiler.scope import Scope, TypeMeaning
+    from rpcgen_py.compiler.semantics.constants import Constants
+    from rpcgen_py.compiler.semantics.scope import Scope, TypeMeaning
+    from rpcgen_py.compiler.semantics.symbols import Table
     from rpcgen_py.compiler.source import Position
-    from rpcgen_py.compiler.symbols import Table
+    from rpcgen_py.compiler.syntax.modules import ModuleSource
 
 _NumberedT = TypeVar("_NumberedT", ast.Version, ast.Procedure)
 

@@ -12,18 +12,19 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from rpcgen_py.compiler import ast, ir
-from rpcgen_py.compiler.expressions import EvaluationError, evaluate, evaluate_in_c, names_in
-from rpcgen_py.compiler.passthrough import parse_c_type
-from rpcgen_py.compiler.symbols import Symbol
+from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.semantics.symbols import Symbol
+from rpcgen_py.compiler.syntax import ast
+from rpcgen_py.compiler.syntax.expressions import EvaluationError, evaluate, evaluate_in_c, names_in
+from rpcgen_py.compiler.syntax.passthrough import parse_c_type
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.scope import Scope
+    from rpcgen_py.compiler.semantics.scope import Scope
+    from rpcgen_py.compiler.semantics.symbols import Table
     from rpcgen_py.compiler.source import Position
-    from rpcgen_py.compiler.symbols import Table
 
 MAX_NESTING: Final = 40
 """Maximum depth of types whose size is computed."""

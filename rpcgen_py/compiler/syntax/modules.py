@@ -15,21 +15,21 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.compiler import ast
-from rpcgen_py.compiler.c_headers import CHeaders
 from rpcgen_py.compiler.diagnostics import Diagnostic, Report
-from rpcgen_py.compiler.expressions import parse_constant
-from rpcgen_py.compiler.lexer import lex, percent_lines, percent_lines_with_gaps
-from rpcgen_py.compiler.parser import ParseResult, TypeParser, parse
-from rpcgen_py.compiler.preprocessor import VIEWS, Define, PreprocessorRun
 from rpcgen_py.compiler.source import comment_above, module_doc
+from rpcgen_py.compiler.syntax import ast
+from rpcgen_py.compiler.syntax.c_headers import CHeaders
+from rpcgen_py.compiler.syntax.expressions import parse_constant
+from rpcgen_py.compiler.syntax.lexer import lex, percent_lines, percent_lines_with_gaps
+from rpcgen_py.compiler.syntax.parser import ParseResult, TypeParser, parse
+from rpcgen_py.compiler.syntax.preprocessor import VIEWS, Define, PreprocessorRun
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from rpcgen_py.compiler.preprocessor import Preprocessed, Sources
     from rpcgen_py.compiler.source import PercentLines, Position, SourceFile
+    from rpcgen_py.compiler.syntax.preprocessor import Preprocessed, Sources
 
 MAX_SIBLINGS: Final = 100
 """Maximum number of files that are searched for an undefined name."""

@@ -21,10 +21,10 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.body_writer import MAX_COPIES, BodyWriter, Check
-from rpcgen_py.compiler.emitter import constant_name, format_tuple, merge_formats
-from rpcgen_py.compiler.layout import MAX_UNROLLED
-from rpcgen_py.compiler.module_context import FUNCTION_RESERVED
+from rpcgen_py.compiler.codegen.body_writer import MAX_COPIES, BodyWriter, Check
+from rpcgen_py.compiler.codegen.emitter import constant_name, format_tuple, merge_formats
+from rpcgen_py.compiler.codegen.layout import MAX_UNROLLED
+from rpcgen_py.compiler.codegen.module_context import FUNCTION_RESERVED
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.body_writer import MAX_COPIES, BodyWriter, Check
-from rpcgen_py.compiler.emitter import constant_name, merge_formats
+from rpcgen_py.compiler.codegen.body_writer import MAX_COPIES, BodyWriter, Check
+from rpcgen_py.compiler.codegen.emitter import constant_name, merge_formats
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ import re
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from rpcgen_py.compiler.expressions import ARITHMETIC
+from rpcgen_py.compiler.syntax.expressions import ARITHMETIC
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

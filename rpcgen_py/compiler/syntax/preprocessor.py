@@ -22,13 +22,13 @@ from typing import TYPE_CHECKING, Final
 
 import pcpp
 
-from rpcgen_py.compiler.conditions import evaluate_condition
-from rpcgen_py.compiler.predefined_macros import (
+from rpcgen_py.compiler.source import MAX_BYTES, Position, RawToken, SourceFile
+from rpcgen_py.compiler.syntax.conditions import evaluate_condition
+from rpcgen_py.compiler.syntax.predefined_macros import (
     COMPILER_MACRO,
     GCC_VERSION_MACROS,
     PLATFORM_MACROS,
 )
-from rpcgen_py.compiler.source import MAX_BYTES, Position, RawToken, SourceFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -9,16 +9,17 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Literal
 
-from rpcgen_py.compiler import ast, ir
-from rpcgen_py.compiler.expressions import parse_expression, parse_name, unescape
-from rpcgen_py.compiler.lexer import KEYWORDS, Cursor, ParseError, source_tokens
+from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.source import Position, comment_above, trailing_comment
+from rpcgen_py.compiler.syntax import ast
+from rpcgen_py.compiler.syntax.expressions import parse_expression, parse_name, unescape
+from rpcgen_py.compiler.syntax.lexer import KEYWORDS, Cursor, ParseError, source_tokens
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.lexer import Token
+    from rpcgen_py.compiler.syntax.lexer import Token
 
 MAX_NAMESPACES: Final = 32
 

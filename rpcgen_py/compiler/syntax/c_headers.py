@@ -18,25 +18,25 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pcpp
 
-from rpcgen_py.compiler import ast
 from rpcgen_py.compiler.diagnostics import Report
-from rpcgen_py.compiler.expressions import EvaluationError, evaluate_in_c
-from rpcgen_py.compiler.passthrough import C_ENUM, parse_c_expression
-from rpcgen_py.compiler.predefined_macros import (
+from rpcgen_py.compiler.source import Position, SourceFile
+from rpcgen_py.compiler.syntax import ast
+from rpcgen_py.compiler.syntax.expressions import EvaluationError, evaluate_in_c
+from rpcgen_py.compiler.syntax.passthrough import C_ENUM, parse_c_expression
+from rpcgen_py.compiler.syntax.predefined_macros import (
     COMPILER_MACRO,
     GCC_VERSION_MACROS,
     PLATFORM_MACROS,
     is_included_by_rpc,
     rpc_macros,
 )
-from rpcgen_py.compiler.preprocessor import SILENT_DIRECTIVES, PreprocessorRun
-from rpcgen_py.compiler.source import Position, SourceFile
+from rpcgen_py.compiler.syntax.preprocessor import SILENT_DIRECTIVES, PreprocessorRun
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from rpcgen_py.compiler.preprocessor import Sources
     from rpcgen_py.compiler.source import RawToken
+    from rpcgen_py.compiler.syntax.preprocessor import Sources
 
 _FOREIGN_MACROS: Final = (
     "__cplusplus _KERNEL __KERNEL__ WIN32 _WIN32 _WIN64 _MSC_VER __CYGWIN__ __APPLE__ "

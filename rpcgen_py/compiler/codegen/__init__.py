@@ -1,0 +1,1 @@
+"""From the resolved form (`ir`) to the text of a Python module."""

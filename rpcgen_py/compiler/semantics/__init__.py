@@ -1,0 +1,1 @@
+"""From syntax trees to the resolved form (`ir`): names, constants and recursive types."""

@@ -1,0 +1,1 @@
+"""From the text of `.x` files to syntax trees: preprocessor, lexer, parser and includes."""
