@@ -17,8 +17,8 @@ from typing import Protocol
 
 from benchmarks.interleave import interleave, measure_time, take_turns
 from benchmarks.ipc.comparison import CPU, Comparison, compare, is_installed, run_together
-from ipc_suite.barrier import Barrier
-from ipc_suite.mutex import Condition, Mutex
+from ipc_suite.locks.barrier import Barrier
+from ipc_suite.locks.mutex import Condition, Mutex
 
 PROCESSES = 5
 LOCK_COUNT = 100

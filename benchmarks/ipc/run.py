@@ -16,8 +16,8 @@ from benchmarks.ipc import locks, messages, storage
 from benchmarks.ipc.comparison import WALL, Comparison, is_installed
 from benchmarks.peers import find_versions
 from benchmarks.report import Section
+from ipc_suite.base.named_object import clean
 from ipc_suite.cli.child_processes import unique_name
-from ipc_suite.named_object import clean
 
 # name of the figure → its row
 FIGURES = {

@@ -15,8 +15,8 @@ from threading import Thread
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from ipc_suite.base.text import as_bytes
 from ipc_suite.errors import IpcTimeout
-from ipc_suite.text import as_bytes
 
 if TYPE_CHECKING:
     from ipc_suite.channels.interface import MessageChannel, MessageClient

@@ -31,7 +31,7 @@ from ipc_suite.channels.one_way import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from ipc_suite.named_object import NamedObject
+    from ipc_suite.base.named_object import NamedObject
 
 _header: Final = Struct("<4sII")
 _MAGIC: Final = b"IPC\1"

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import posix_ipc
 
+from ipc_suite.base.kernel_objects import no_room
 from ipc_suite.channels.one_way import (
     SOURCE_SIZE,
     MailboxChannel,
@@ -19,13 +20,12 @@ from ipc_suite.channels.one_way import (
     endpoint_path,
 )
 from ipc_suite.errors import ClosedError
-from ipc_suite.kernel_objects import no_room
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from ipc_suite.base.named_object import NamedObject
     from ipc_suite.channels.interface import MessageChannel
-    from ipc_suite.named_object import NamedObject
 
 _MESSAGE_SIZE: Final = 8192  # Linux's default limit
 _SERVER_QUEUE_LENGTH: Final = 10  # the default limit (fs.mqueue.msg_max)

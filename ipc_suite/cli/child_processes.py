@@ -18,10 +18,10 @@ from multiprocessing.sharedctypes import RawValue
 from time import monotonic, perf_counter, sleep
 from typing import TYPE_CHECKING, Final
 
+from ipc_suite.base.named_object import clean
 from ipc_suite.errors import IpcError
-from ipc_suite.named_object import clean
-from ipc_suite.processes import set_parent_death_signal
-from ipc_suite.ring import RingReceiver, RingSender
+from ipc_suite.memory.ring import RingReceiver, RingSender
+from ipc_suite.processes.pipelines import set_parent_death_signal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 import ipc_suite
 import kvstore
 import rpcgen_py
+from ipc_suite.base.lock_context import FairLockContext, LockContext
 from ipc_suite.channels.interface import MessageChannel, MessageClient, MessageServer
-from ipc_suite.lock_context import FairLockContext, LockContext
 from kvstore.client.changes import TxnBranch
 from rpcgen_py.runtime.transport.connection import CallFuture
 from rpcgen_py.testing import connect_to

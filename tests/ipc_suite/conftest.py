@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import ipc_suite
-from ipc_suite.named_object import DIRECTORY
+from ipc_suite.base.named_object import DIRECTORY
 from tests import breakpoints, fork_server
 from tests.network_namespaces import command
 

@@ -16,8 +16,8 @@ import pytest
 
 import ipc_suite
 from ipc_suite import ClosedError, IpcTimeout
-from ipc_suite.named_object import object_path
-from ipc_suite.ofd_locks import is_locked
+from ipc_suite.base.named_object import object_path
+from ipc_suite.base.ofd_locks import is_locked
 from tests import breakpoints
 from tests.forking import Fork, both_forks
 
@@ -119,7 +119,7 @@ def test_idle_child_keeps_no_replaced_database_locked(fork: Fork, tmp_path: Path
     data = ipc_suite.MappedDatabase(tmp_path / "data", size=8192)
     with idle_child(fork), ipc_suite.MappedDatabase(data.path) as other:
         data["large"] = bytes(50_000)
-        assert not is_locked(other.descriptor, ipc_suite.mapped_database._WRITERS)  # noqa: SLF001 (a write would hang)
+        assert not is_locked(other.descriptor, ipc_suite.storage.mapped_database._WRITERS)  # noqa: SLF001 (a write would hang)
 
 
 @without_threads

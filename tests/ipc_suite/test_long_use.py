@@ -29,7 +29,7 @@ from ipc_suite import (
     connect,
     listen,
 )
-from ipc_suite.named_object import DIRECTORY, clean
+from ipc_suite.base.named_object import DIRECTORY, clean
 from tests.ipc_packages import needs_sysv_ipc, transport_marks
 
 USES_PER_KILL = 50

@@ -19,7 +19,13 @@ from sunrpc_calc import client_command
 pytestmark = pytest.mark.core
 
 PACKAGES = ["atomicshm", "posix_ipc", "sysv_ipc"]
-IMPORTERS = ["barrier", "ring", "channels.rings", "channels.posix_queues", "channels.sysv_queues"]
+IMPORTERS = [
+    "locks.barrier",
+    "memory.ring",
+    "channels.rings",
+    "channels.posix_queues",
+    "channels.sysv_queues",
+]
 
 
 @pytest.fixture(autouse=True)

@@ -14,7 +14,9 @@ def write_files(directory: Path) -> None:
     ipc = directory / "ipc"
     ipc.mkdir()
     with (
-        patch("ipc_suite.mapped_database._boot_id", return_value=1),  # the same on every host
+        patch(
+            "ipc_suite.storage.mapped_database._boot_id", return_value=1
+        ),  # the same on every host
         RecordFile(ipc / "records", records=1, size=32) as records,
         MappedDatabase(ipc / "database", size=1) as database,
     ):

@@ -17,13 +17,18 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ipc_suite import processes
 from ipc_suite.channels.asynchronous import receive_async
 from ipc_suite.channels.transports import listen
 from ipc_suite.cli.output import print_error, write_checks
 from ipc_suite.errors import IpcError
-from ipc_suite.processes import CANNOT_RUN, CommandPipe, set_parent_death_signal, shell_exit_code
-from ipc_suite.supervisor import RestartPolicy, Supervisor
+from ipc_suite.processes import pipelines
+from ipc_suite.processes.pipelines import (
+    CANNOT_RUN,
+    CommandPipe,
+    set_parent_death_signal,
+    shell_exit_code,
+)
+from ipc_suite.processes.supervisor import RestartPolicy, Supervisor
 from rpcgen_py.cmdline import add_option, add_output_format, count, progress, seconds
 
 if TYPE_CHECKING:
@@ -59,14 +64,14 @@ def configure_pipeline(parser: OneLineErrorParser) -> None:
 
 def _parse_command(text: str) -> list[str]:
     try:
-        return processes.split_command(text)
+        return pipelines.split_command(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(f"{text!r} is not a command: {error}") from None
 
 
 def run_pipeline(options: argparse.Namespace) -> int:
     """Run the commands, and return the exit code."""
-    codes = processes.run_pipeline(options.commands)
+    codes = pipelines.run_pipeline(options.commands)
     if options.pipefail:
         return next((code for code in reversed(codes) if code), 0)
     return codes[-1]

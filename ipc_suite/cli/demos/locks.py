@@ -11,13 +11,13 @@ from functools import partial
 from multiprocessing.sharedctypes import RawArray, RawValue
 from typing import TYPE_CHECKING, Any, Final
 
-from ipc_suite.barrier import Barrier
+from ipc_suite.base.named_object import clean
 from ipc_suite.cli.child_processes import run_processes, unique_name
 from ipc_suite.cli.output import print_error, write_checks, write_json
 from ipc_suite.errors import ClosedError, IpcError, IpcTimeout, ObjectNotFoundError
-from ipc_suite.fair_locks import FairSemaphore, ReadWriteLock
-from ipc_suite.mutex import Condition
-from ipc_suite.named_object import clean
+from ipc_suite.locks.barrier import Barrier
+from ipc_suite.locks.fair_locks import FairSemaphore, ReadWriteLock
+from ipc_suite.locks.mutex import Condition
 from rpcgen_py.cmdline import add_option, add_output_format, count_up_to, progress, seconds
 
 if TYPE_CHECKING:

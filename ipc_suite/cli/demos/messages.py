@@ -13,6 +13,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from ipc_suite.base.named_object import DIRECTORY, object_path
 from ipc_suite.channels.transports import connect, listen
 from ipc_suite.cli.output import print_error, write_json
 from ipc_suite.errors import (
@@ -25,7 +26,6 @@ from ipc_suite.errors import (
     ObjectNotFoundError,
     importing_for,
 )
-from ipc_suite.named_object import DIRECTORY, object_path
 from rpcgen_py.cmdline import add_option, add_output_format, digits_in, seconds
 
 if TYPE_CHECKING:

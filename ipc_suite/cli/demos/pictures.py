@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 
 from PIL import Image, ImageFilter, UnidentifiedImageError
 
+from ipc_suite.base.named_object import clean
 from ipc_suite.cli.child_processes import run_processes, unique_name
 from ipc_suite.cli.output import print_error, write_json
 from ipc_suite.errors import IpcError
-from ipc_suite.named_object import clean
-from ipc_suite.segment import SystemVSegment
+from ipc_suite.memory.segment import SystemVSegment
 from rpcgen_py.cmdline import add_option, add_output_format, count_up_to, progress
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from multiprocessing import get_context
 from multiprocessing.sharedctypes import RawArray
 from typing import TYPE_CHECKING, Any, Final
 
+from ipc_suite.base.named_object import clean
 from ipc_suite.cli.child_processes import (
     OneWayConnection,
     from_functions,
@@ -19,9 +20,8 @@ from ipc_suite.cli.child_processes import (
     unix_socket,
 )
 from ipc_suite.cli.output import print_error, write_json
-from ipc_suite.mutex import Condition
-from ipc_suite.named_object import clean
-from ipc_suite.ring import MAX_SIZE, MIN_SIZE
+from ipc_suite.locks.mutex import Condition
+from ipc_suite.memory.ring import MAX_SIZE, MIN_SIZE
 from rpcgen_py.cmdline import add_option, add_output_format, count, progress, size, table
 
 if TYPE_CHECKING:

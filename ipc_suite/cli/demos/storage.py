@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from ipc_suite.cli.output import print_error, write_items
 from ipc_suite.errors import IpcError
-from ipc_suite.mapped_database import MappedDatabase
-from ipc_suite.record_file import RecordFile
+from ipc_suite.storage.mapped_database import MappedDatabase
+from ipc_suite.storage.record_file import RecordFile
 from rpcgen_py.cmdline import add_option, add_output_format, size
 
 if TYPE_CHECKING:

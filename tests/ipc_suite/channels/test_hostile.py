@@ -17,10 +17,10 @@ from unittest.mock import Mock
 import pytest
 
 from ipc_suite import send_async
+from ipc_suite.base.named_object import DIRECTORY, HEADER_SIZE, NamedObject, ReadOnlyNamedObject
 from ipc_suite.channels.interface import MessageServer
 from ipc_suite.channels.transports import connect, listen
 from ipc_suite.errors import ClosedError, IpcTimeout
-from ipc_suite.named_object import DIRECTORY, HEADER_SIZE, NamedObject, ReadOnlyNamedObject
 from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 
 

@@ -10,11 +10,11 @@ from contextlib import suppress
 
 import pytest
 
-from ipc_suite import wait_queue
+from ipc_suite.base.named_object import NamedObject
 from ipc_suite.errors import ClosedError, IpcTimeout, ObjectNotFoundError
-from ipc_suite.fair_locks import FairSemaphore, ReadWriteLock
-from ipc_suite.named_object import NamedObject
-from ipc_suite.wait_queue import QUEUE_SIZE, WaitQueue
+from ipc_suite.locks import wait_queue
+from ipc_suite.locks.fair_locks import FairSemaphore, ReadWriteLock
+from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
 from tests.breakpoints import fork, was_killed
 from tests.ipc_suite.conftest import CODE, EACH_STEP, killed_at_each_step
 

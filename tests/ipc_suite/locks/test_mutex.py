@@ -15,9 +15,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from ipc_suite import futex
+from ipc_suite.base import futex
 from ipc_suite.errors import ClosedError, IpcTimeout
-from ipc_suite.mutex import RECHECK_INTERVAL, Condition, Mutex
+from ipc_suite.locks.mutex import RECHECK_INTERVAL, Condition, Mutex
 from tests.breakpoints import fork, was_killed
 from tests.ipc_suite.conftest import CODE, killed_at_each_step
 

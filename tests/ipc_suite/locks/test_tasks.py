@@ -16,8 +16,9 @@ from typing import Any
 
 import pytest
 
-from ipc_suite import FairSemaphore, Mutex, ReadWriteLock, RecordFile, task_lines
+from ipc_suite import FairSemaphore, Mutex, ReadWriteLock, RecordFile
 from ipc_suite.errors import ClosedError, IpcTimeout
+from ipc_suite.locks import task_lines
 from tests.breakpoints import fork, was_killed
 
 Lock = Callable[[str], Any]

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from PIL import Image, ImageFilter
 
-from ipc_suite.named_object import DIRECTORY
+from ipc_suite.base.named_object import DIRECTORY
 from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import run
 from tests.network_namespaces import command

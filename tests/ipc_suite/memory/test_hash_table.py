@@ -11,7 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ipc_suite import DELETE, hash_table
+from ipc_suite import DELETE
+from ipc_suite.base.kernel_objects import is_unused_key
 from ipc_suite.errors import (
     ClosedError,
     DataTooLargeError,
@@ -20,9 +21,9 @@ from ipc_suite.errors import (
     ObjectFullError,
     ObjectNotFoundError,
 )
-from ipc_suite.hash_table import HashTable
-from ipc_suite.kernel_objects import is_unused_key
-from ipc_suite.segment import SystemVSegment
+from ipc_suite.memory import hash_table
+from ipc_suite.memory.hash_table import HashTable
+from ipc_suite.memory.segment import SystemVSegment
 from tests.breakpoints import fork, killed_at_each_step, was_killed
 from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import EACH_STEP
@@ -192,7 +193,7 @@ def test_limit_errors_advise_recreating_table(name: str) -> None:
 
 CREATE_SEGMENT_AND_DIE = """
 import os, signal, sys
-from ipc_suite.segment import SystemVSegment
+from ipc_suite.memory.segment import SystemVSegment
 segment = SystemVSegment(sys.argv[1], 10)
 segment.memory[:4] = b"here"
 print(segment.key)

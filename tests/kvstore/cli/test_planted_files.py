@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ipc_suite.mapped_database import MappedDatabase
+from ipc_suite.storage.mapped_database import MappedDatabase
 from tests.kvstore.cluster import ENVIRONMENT, ROOT, Kvd, run
 from tests.machine import NOBODY
 from tests.network_namespaces import command

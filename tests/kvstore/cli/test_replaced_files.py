@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ipc_suite.mapped_database import MappedDatabase
+from ipc_suite.storage.mapped_database import MappedDatabase
 from kvstore.cli.export import open_output
 from kvstore.cli.synced_directory import Files, SyncedDirectory
 from kvstore.errors import InvalidRequestError

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ipc_suite.named_object import DIRECTORY, object_path
+from ipc_suite.base.named_object import DIRECTORY, object_path
 from kvstore._generated.kv import kv_item
 from kvstore.hotcache.layout import Geometry
 from kvstore.hotcache.node_segment import CacheSegment, sweep

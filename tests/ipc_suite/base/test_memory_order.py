@@ -10,7 +10,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
-from ipc_suite import memory_order
+from ipc_suite.base import memory_order
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_green_threads_keep_the_real_lock(patch: str) -> None:
     module = patch.rpartition(".")[0]
     program = (
         f"import {module}; {patch}()\n"
-        "from ipc_suite.memory_order import RLock\n"
+        "from ipc_suite.base.memory_order import RLock\n"
         "assert type(RLock()).__module__ == '_thread'"
     )
     subprocess.run([sys.executable, "-W", "ignore", "-c", program], check=True, timeout=60)

@@ -26,12 +26,12 @@ from collections.abc import MutableMapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 from zlib import crc32
 
+from ipc_suite.base.named_object import NamedObject
+from ipc_suite.base.pickling import PickledWithData
+from ipc_suite.base.shared_mapping import SharedMapping
+from ipc_suite.base.text import as_bytes
 from ipc_suite.errors import DataTooLargeError, ObjectExistsError, ObjectFullError
-from ipc_suite.mutex import LOCK_SIZE, RobustLock
-from ipc_suite.named_object import NamedObject
-from ipc_suite.pickling import PickledWithData
-from ipc_suite.shared_mapping import SharedMapping
-from ipc_suite.text import as_bytes
+from ipc_suite.locks.mutex import LOCK_SIZE, RobustLock
 from rpcgen_py.guards.attributes import fixed_options
 from rpcgen_py.guards.callbacks import plain_result
 from rpcgen_py.guards.deletion import DELETE, Deletion, new_value

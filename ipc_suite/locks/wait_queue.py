@@ -18,9 +18,9 @@ import time
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from ipc_suite import futex
+from ipc_suite.base import futex
 from ipc_suite.errors import ClosedError, IpcTimeout
-from ipc_suite.mutex import (
+from ipc_suite.locks.mutex import (
     LOCK_SIZE,
     POLL_INTERVAL,
     RobustLock,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator
     from contextlib import ExitStack
 
-    from ipc_suite.named_object import NamedObject
+    from ipc_suite.base.named_object import NamedObject
 
 MAX_WAITERS: Final = 1024
 """Maximum number of threads in a queue. Others wait until one leaves, in no particular order."""
@@ -125,7 +125,7 @@ class WaitQueue:
         """Like `enqueue`, for a task. It may hold `max_slots` slots, each until `block` exits."""
         import asyncio
 
-        from ipc_suite.task_lines import find_line
+        from ipc_suite.locks.task_lines import find_line
 
         line = find_line(self._path)
         if line.count_own_slots() >= max_slots:

@@ -1,6 +1,6 @@
-"""A check that the lock in `ipc_suite.memory_order` is a barrier in a given Python for ARM64.
+"""A check that the lock in `ipc_suite.base.memory_order` is a barrier in a given Python for ARM64.
 
-    python -m tests.ipc_suite.trace_barrier ROOT PYTHON...
+    python -m tests.ipc_suite.base.trace_barrier ROOT PYTHON...
 
 ROOT is a directory with the C library for ARM64, such as the one that `.ci/with_arm64` creates.
 QEMU logs each instruction that the barrier executes, once on a processor with the atomic
@@ -16,9 +16,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from ipc_suite.memory_order import cycle_lock
+from ipc_suite.base.memory_order import cycle_lock
 
-QEMU = Path(__file__).parents[2] / "build/arm64/qemu-aarch64-static"
+QEMU = Path(__file__).parents[3] / "build/arm64/qemu-aarch64-static"
 PROCESSORS = {"ARMv8.0": "cortex-a72", "ARMv8.1": "neoverse-n1"}
 
 # The two system calls mark the barrier in the log.

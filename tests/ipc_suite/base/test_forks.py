@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from ipc_suite import Mutex, RecordFile, futex, named_object
-from ipc_suite.named_object import ReadOnlyNamedObject, object_path, remove_unused
-from ipc_suite.ofd_locks import fork_lock, try_lock_exclusive
+from ipc_suite import Mutex, RecordFile
+from ipc_suite.base import futex, named_object
+from ipc_suite.base.named_object import ReadOnlyNamedObject, object_path, remove_unused
+from ipc_suite.base.ofd_locks import fork_lock, try_lock_exclusive
 from tests.breakpoints import fork
 
 NAME = f"{os.getpid()}-forks"

@@ -13,7 +13,7 @@ from rpcgen_py.guards.options import check_options
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ipc_suite.named_object import NamedObject
+    from ipc_suite.base.named_object import NamedObject
 
 _Opened = TypeVar("_Opened", bound="PickledByName")
 

@@ -22,8 +22,8 @@ from ctypes import c_char, c_int, c_short, c_size_t, c_uint, c_ushort, c_void_p
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from ipc_suite.base.futex import timespec
 from ipc_suite.errors import ClosedError, IpcError
-from ipc_suite.futex import timespec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -50,12 +50,12 @@ from weakref import WeakSet
 
 import atomicshm
 
-from ipc_suite import futex
+from ipc_suite.base import futex
+from ipc_suite.base.named_object import HEADER_SIZE, NamedObject
+from ipc_suite.base.ofd_locks import is_locked, lock_byte
+from ipc_suite.base.pickling import NotPicklable
+from ipc_suite.base.text import as_bytes
 from ipc_suite.errors import ClosedError, DataTooLargeError, IpcTimeout, ObjectExistsError
-from ipc_suite.named_object import HEADER_SIZE, NamedObject
-from ipc_suite.ofd_locks import is_locked, lock_byte
-from ipc_suite.pickling import NotPicklable
-from ipc_suite.text import as_bytes
 from rpcgen_py.forks import notice_fork, on_fork
 from rpcgen_py.guards.attributes import fixed_options
 

@@ -8,8 +8,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from ipc_suite.base.ofd_locks import in_use, open_file
 from ipc_suite.errors import ObjectExistsError
-from ipc_suite.ofd_locks import in_use, open_file
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -33,10 +33,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, Self
 from weakref import ref
 
-from ipc_suite.errors import ClosedError, IpcError, ObjectExistsError, ObjectNotFoundError
-from ipc_suite.joint_objects import OTHERS_WRITE, check_single_owner, is_shared_by, open_joint_file
-from ipc_suite.kernel_objects import REMOVED, remove
-from ipc_suite.ofd_locks import (
+from ipc_suite.base.joint_objects import (
+    OTHERS_WRITE,
+    check_single_owner,
+    is_shared_by,
+    open_joint_file,
+)
+from ipc_suite.base.kernel_objects import REMOVED, remove
+from ipc_suite.base.ofd_locks import (
     DescriptorOwner,
     acquire_open_lock,
     fork_lock,
@@ -49,6 +53,7 @@ from ipc_suite.ofd_locks import (
     try_lock_exclusive,
     unlock_all,
 )
+from ipc_suite.errors import ClosedError, IpcError, ObjectExistsError, ObjectNotFoundError
 from rpcgen_py.guards.options import check_option
 
 if TYPE_CHECKING:

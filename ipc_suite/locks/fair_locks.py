@@ -13,17 +13,17 @@ from functools import partial
 from itertools import cycle
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
+from ipc_suite.base.lock_context import AsyncBlocks, FairLockContext, calling_frame
+from ipc_suite.base.named_object import NamedObject, display_name
+from ipc_suite.base.pickling import PickledByName
 from ipc_suite.errors import IpcTimeout
-from ipc_suite.lock_context import AsyncBlocks, FairLockContext, calling_frame
-from ipc_suite.mutex import (
+from ipc_suite.locks.mutex import (
     LOCK_SIZE,
     RobustLock,
     acquire_timeout,
     held_locks,
 )
-from ipc_suite.named_object import NamedObject, display_name
-from ipc_suite.pickling import PickledByName
-from ipc_suite.wait_queue import QUEUE_SIZE, WaitQueue
+from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,10 +9,10 @@ import weakref
 from contextlib import suppress
 from ctypes import c_char
 
+from ipc_suite.base.kernel_objects import REMOVED, no_room, unused_key
+from ipc_suite.base.named_object import NamedObject
+from ipc_suite.base.pickling import PickledWithData
 from ipc_suite.errors import ClosedError, ObjectExistsError, importing_for
-from ipc_suite.kernel_objects import REMOVED, no_room, unused_key
-from ipc_suite.named_object import NamedObject
-from ipc_suite.pickling import PickledWithData
 
 _KEY_SIZE = 4
 _TITLE = "System V shared memory segment"

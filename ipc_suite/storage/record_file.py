@@ -32,15 +32,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 from zlib import crc32
 
-from ipc_suite.errors import (
-    ClosedError,
-    CorruptObjectError,
-    DataTooLargeError,
-    IpcTimeout,
-    ObjectFullError,
-)
-from ipc_suite.lock_context import lock_context
-from ipc_suite.ofd_locks import (
+from ipc_suite.base.lock_context import lock_context
+from ipc_suite.base.ofd_locks import (
     DescriptorOwner,
     fork_lock,
     lock_byte,
@@ -50,8 +43,15 @@ from ipc_suite.ofd_locks import (
     unlock_all,
     unlock_byte,
 )
-from ipc_suite.shared_mapping import SharedMapping
-from ipc_suite.text import as_bytes
+from ipc_suite.base.shared_mapping import SharedMapping
+from ipc_suite.base.text import as_bytes
+from ipc_suite.errors import (
+    ClosedError,
+    CorruptObjectError,
+    DataTooLargeError,
+    IpcTimeout,
+    ObjectFullError,
+)
 from rpcgen_py.forks import notice_fork, on_fork
 from rpcgen_py.guards.attributes import fixed_options
 from rpcgen_py.guards.options import checks_options

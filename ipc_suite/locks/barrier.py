@@ -28,16 +28,16 @@ from typing import TYPE_CHECKING, Final
 
 import atomicshm
 
-from ipc_suite.errors import ClosedError, IpcTimeout, ObjectExistsError
-from ipc_suite.kernel_objects import (
+from ipc_suite.base.kernel_objects import (
     SemaphoreOperation,
     SemaphoreOperations,
     SemaphoreSet,
     unused_key,
 )
-from ipc_suite.mutex import POLL_INTERVAL
-from ipc_suite.named_object import HEADER_SIZE, NamedObject
-from ipc_suite.pickling import PickledByName
+from ipc_suite.base.named_object import HEADER_SIZE, NamedObject
+from ipc_suite.base.pickling import PickledByName
+from ipc_suite.errors import ClosedError, IpcTimeout, ObjectExistsError
+from ipc_suite.locks.mutex import POLL_INTERVAL
 from rpcgen_py.guards.attributes import fixed_options
 
 if TYPE_CHECKING:

@@ -23,11 +23,11 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, TypeVarTuple
 
-from ipc_suite import futex
+from ipc_suite.base import futex
+from ipc_suite.base.futex import timespec
+from ipc_suite.base.named_object import NamedObject
+from ipc_suite.base.pickling import PickledByName
 from ipc_suite.errors import ClosedError, IpcError, IpcTimeout, ObjectExistsError
-from ipc_suite.futex import timespec
-from ipc_suite.named_object import NamedObject
-from ipc_suite.pickling import PickledByName
 from rpcgen_py.forks import notice_fork, on_fork
 from rpcgen_py.guards.callbacks import checked_callback, plain_result
 

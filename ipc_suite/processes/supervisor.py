@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
-from ipc_suite.processes import (
+from ipc_suite.processes.pipelines import (
     CANNOT_RUN,
     NOT_FOUND,
     set_parent_death_signal,

@@ -39,10 +39,8 @@ from ipc_suite import (
     listen,
     named_object,
 )
-from ipc_suite.cli.main import PROGRAM
-from ipc_suite.errors import ClosedError, IpcError, ObjectExistsError, ObjectNotFoundError
-from ipc_suite.kernel_objects import SemaphoreSet, _Status, is_unused_key, unused_key
-from ipc_suite.named_object import (
+from ipc_suite.base.kernel_objects import SemaphoreSet, _Status, is_unused_key, unused_key
+from ipc_suite.base.named_object import (
     DIRECTORY,
     HEADER_SIZE,
     NamedObject,
@@ -51,7 +49,9 @@ from ipc_suite.named_object import (
     list_objects,
     object_path,
 )
-from ipc_suite.ofd_locks import acquire_open_lock
+from ipc_suite.base.ofd_locks import acquire_open_lock
+from ipc_suite.cli.main import PROGRAM
+from ipc_suite.errors import ClosedError, IpcError, ObjectExistsError, ObjectNotFoundError
 from tests import fork_server
 from tests.breakpoints import fork
 from tests.ipc_packages import TRANSPORT_CASES, needs_sysv_ipc, transport_marks
@@ -75,7 +75,7 @@ def share(name: str, size: int | None = 16, *, mode: int = 0o600) -> NamedObject
 
 HOLDER_PROGRAM = """
 import sys
-from ipc_suite.named_object import NamedObject
+from ipc_suite.base.named_object import NamedObject
 with NamedObject.opening("test", sys.argv[1], 16) as shared:
     shared.memory[0] += 1
 print(shared.memory[0], flush=True)
@@ -273,7 +273,7 @@ def test_forked_child_keeps_object(name: str) -> None:
 
 OPEN = """
 import sys
-from ipc_suite.named_object import NamedObject, object_path
+from ipc_suite.base.named_object import NamedObject, object_path
 with NamedObject.opening("test", sys.argv[1], 16) as shared:
     pass
 if sys.argv[2] == "collected":
@@ -715,7 +715,7 @@ Path("/proc/sys/{limit.replace(".", "/")}").write_text("{value}")
 def test_concurrent_open_and_close_find_valid_object(name: str) -> None:
     program = """
 import os, sys
-from ipc_suite.named_object import NamedObject
+from ipc_suite.base.named_object import NamedObject
 for _ in range(300):
     with NamedObject.opening("test", sys.argv[1], 16) as shared:
         shared.memory[0] = 1

@@ -1,0 +1,1 @@
+"""Locks and barriers that keep working when a process dies."""

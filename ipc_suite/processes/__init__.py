@@ -1,0 +1,1 @@
+"""Commands that run other commands: pipelines, and a supervisor."""

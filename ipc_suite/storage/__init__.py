@@ -1,0 +1,1 @@
+"""Data in files that several processes read and write."""
