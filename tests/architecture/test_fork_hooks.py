@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.source_tree import DIRECTORIES, PROJECT
+from tests.support.environment.source_tree import DIRECTORIES, PROJECT
 
 pytestmark = pytest.mark.core
 

@@ -8,13 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.logged_tracebacks import MESSAGE
+from tests.support.plugins.logged_tracebacks import MESSAGE
 
 TESTS = '''
 import asyncio, logging, sys, traceback, pytest
-from tests.fork_server import FORKED_PYTHON
+from tests.support.processes.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import Cluster, run, started
-from tests.logged_tracebacks import scan_output
+from tests.support.plugins.logged_tracebacks import scan_output
 
 expects = pytest.mark.logs_traceback
 
@@ -86,7 +86,7 @@ def test_only_unexpected_tracebacks_fail(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(TESTS)
     environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
     environment |= {"PYTHONPATH": str(Path(__file__).parents[2]), "COLUMNS": "200"}
-    options = "--disable-plugin-autoload", "-ptests.logged_tracebacks", "--basetemp=temporary"
+    options = "--disable-plugin-autoload", "-ptests.support.plugins.logged_tracebacks", "--basetemp=temporary"
     result = subprocess.run(
         [sys.executable, "-m", "pytest", *options],
         cwd=tmp_path,

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.source_tree import PROJECT
+from tests.support.environment.source_tree import PROJECT
 
 pytestmark = pytest.mark.core
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
 
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 PROJECT = tomllib.loads(PYPROJECT.read_text())["project"]

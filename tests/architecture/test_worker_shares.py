@@ -32,7 +32,7 @@ def run_tests(directory: Path, extra_file: str, *options: str) -> subprocess.Com
     for count in COUNTS:
         (directory / f"test_{count}.py").write_text(CASES.format(count=count))
     (directory / "test_0.py").write_text(extra_file)
-    plugins = ("-pxdist.plugin", "-ptests.worker_scheduling")
+    plugins = ("-pxdist.plugin", "-ptests.support.plugins.worker_scheduling")
     return subprocess.run(
         [sys.executable, "-m", "pytest", *plugins, "--quick", "-n2", *options, "."],
         cwd=directory,

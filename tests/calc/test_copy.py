@@ -11,7 +11,7 @@ import pytest
 
 import sunrpc_calc
 from tests.docs.pages import PROJECT, blocks, run
-from tests.network_namespaces import PrivateHost, first_line
+from tests.support.environment.network_namespaces import PrivateHost, first_line
 
 pytestmark = pytest.mark.slow
 

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests import fork_server
 from tests.calc.servers import RunningServer, calc_client, running
-from tests.certificates import authority
-from tests.kerberos_realm import ALICE, Realm
-from tests.network_namespaces import command
+from tests.support.environment.certificates import authority
+from tests.support.environment.kerberos_realm import ALICE, Realm
+from tests.support.environment.network_namespaces import command
+from tests.support.processes import fork_server
 
 INTERFACE = Path(__file__).parents[2] / "interfaces" / "calc.x"
 

@@ -15,8 +15,8 @@ import yaml
 from tests.containers.containers import service_options
 from tests.kvstore.cluster import ENVIRONMENT, kvctl, started, within
 from tests.kvstore.engine.etcd.cluster import program
-from tests.network_namespaces import command
-from tests.ports import free_ports
+from tests.support.environment.network_namespaces import command
+from tests.support.environment.ports import free_ports
 
 PROJECT = Path(__file__).resolve().parents[2]
 FILE = yaml.safe_load((PROJECT / "deploy/compose.etcd.yaml").read_text())

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import authority
 from tests.containers.containers import build_kvd, docker, docker_output
 from tests.kvstore.cluster import Server, within
-from tests.ports import free_ports
+from tests.support.environment.certificates import authority
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

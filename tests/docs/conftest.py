@@ -12,7 +12,7 @@ from tests.docs.pages import (
     PATH,
     run,
 )
-from tests.logged_tracebacks import scan_output
+from tests.support.plugins.logged_tracebacks import scan_output
 
 
 @pytest.fixture

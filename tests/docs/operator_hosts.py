@@ -21,8 +21,8 @@ import pytest
 
 from tests.docs.pages import PROJECT, Step, Terminal, steps
 from tests.faults.network import Network, address
-from tests.logged_tracebacks import scan_output
-from tests.source_tree import copy_source
+from tests.support.environment.source_tree import copy_source
+from tests.support.plugins.logged_tracebacks import scan_output
 
 NAMES = ("host1", "host2", "host3")
 CLIENT = "host4"

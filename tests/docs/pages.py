@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from tests.logged_tracebacks import scan_output
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
+from tests.support.plugins.logged_tracebacks import scan_output
 
 PROJECT = Path(__file__).resolve().parents[2]
 

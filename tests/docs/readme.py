@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from rpcgen_py.errors import ConnectError
 from rpcgen_py.runtime.rpcbind.locate import SYSTEM_RPCBINDS, local_rpcbind
 from tests.docs.pages import AWAITED_SERVER, README, Step, Terminal, section, steps
-from tests.network_namespaces import PrivateHost
+from tests.support.environment.network_namespaces import PrivateHost
 
 CLUSTER = re.sub(
     r"`(kvctl cluster wipe --yes)`",

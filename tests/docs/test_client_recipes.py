@@ -15,9 +15,9 @@ import pytest
 
 import kvstore
 from tests.docs.pages import AWKWARD_KEYS, blocks, page, section
-from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, started, within
-from tests.network_namespaces import first_line
+from tests.support.environment.network_namespaces import first_line
+from tests.support.processes.fork_server import FORKED_PYTHON
 
 TIMEOUT = 60.0
 

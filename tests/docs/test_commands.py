@@ -16,7 +16,7 @@ import pytest
 
 from rpcgen_py.cmdline.argument_parser import COMPLETE, OneLineErrorParser
 from tests.kvstore.cluster import ENVIRONMENT, Kvd
-from tests.source_tree import copy_source
+from tests.support.environment.source_tree import copy_source
 
 PROJECT = Path(__file__).resolve().parents[2]
 COMMANDS = ("kvctl", "kvd", "rpcgen-py", "calc-server", "calc-client", "ipc_suite")

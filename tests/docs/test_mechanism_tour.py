@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import PATH, Terminal, page, section
-from tests.network_namespaces import ENVIRONMENT, PrivateHost
+from tests.support.environment.network_namespaces import ENVIRONMENT, PrivateHost
 
 
 def table_rows(text: str) -> list[list[str]]:

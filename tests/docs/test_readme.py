@@ -27,7 +27,7 @@ from tests.docs.readme import (
 from tests.interop.c_programs import copy_examples, require_tools
 from tests.kvstore.cluster import TRANSCRIPT
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
-from tests.network_namespaces import PrivateHost, command, first_line
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
 CALCULATOR = (PROJECT / "calc/README.md").read_text().partition("```sh")[0]
 """The examples before the recipe for a copy, which tests/calc/test_copy.py runs."""

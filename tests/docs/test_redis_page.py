@@ -21,7 +21,7 @@ from tests.docs.pages import (
     section,
 )
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, python, started, within
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 REDIS = page("redis")
 

@@ -26,7 +26,7 @@ from tests.docs.pages import (
 )
 from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT, Kvd
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, program
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 STOP_JOBS = "kill $(jobs -p) 2>/dev/null\nwait\n"
 

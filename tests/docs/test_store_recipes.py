@@ -24,7 +24,7 @@ from tests.docs.pages import (
     typed_commands,
 )
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, started, within
-from tests.network_namespaces import first_line
+from tests.support.environment.network_namespaces import first_line
 
 needs_jq = pytest.mark.skipif(not shutil.which("jq"), reason="needs jq")
 

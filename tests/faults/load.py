@@ -10,7 +10,7 @@ import kvstore
 from tests.faults.clients import TIMEOUT, Recorder
 from tests.kvstore.cluster import Cluster, Server, kvctl, rotate_servers, within
 from tests.linearizability.checker import Call, check
-from tests.operation_counts import operation_counts
+from tests.support.plugins.operation_counts import operation_counts
 
 KEY_COUNT = 3
 """The number of keys that all clients share. Each round has new ones, which keeps the checker's

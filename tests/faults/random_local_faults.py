@@ -15,7 +15,7 @@ from tests.faults.hot_key_processes import PREFIX, LocalReaders, open_segment
 from tests.faults.sampled_gets import NEWEST, UNBOUNDED, GetSample
 from tests.kvstore.cluster import Cluster, kvctl, within
 from tests.linearizability.checker import Call, Read
-from tests.operation_counts import operation_counts
+from tests.support.plugins.operation_counts import operation_counts
 
 TIMEOUT = 60.0
 

@@ -14,7 +14,7 @@ import kvstore
 from kvstore import AsyncStore
 from tests.kvstore.cluster import Cluster, rotate_servers
 from tests.kvstore.failing_disk_node import HANGS, disk_fault, use_failing_disks
-from tests.operation_counts import operation_counts
+from tests.support.plugins.operation_counts import operation_counts
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

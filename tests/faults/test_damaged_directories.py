@@ -16,7 +16,7 @@ import pytest
 import kvstore
 from kvstore._generated import kv
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

@@ -12,7 +12,7 @@ import pytest
 
 from kvstore.cli.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, kvctl, started, within
-from tests.network_namespaces import command, first_line
+from tests.support.environment.network_namespaces import command, first_line
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

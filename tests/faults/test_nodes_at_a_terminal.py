@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT
-from tests.machine import has
-from tests.network_namespaces import PrivateHost, command
-from tests.ports import free_ports
+from tests.support.environment.network_namespaces import PrivateHost, command
+from tests.support.environment.ports import free_ports
+from tests.support.plugins.machine import has
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

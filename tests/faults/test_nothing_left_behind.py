@@ -12,7 +12,7 @@ import pytest
 from kvstore.storage.preallocator import SPARE_NAME
 from tests.kvstore.cluster import BUSY_WARNINGS, READY_WITHIN
 from tests.kvstore.registered_kvd import RegisteredKvd
-from tests.network_namespaces import PrivateHost, command, first_line
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

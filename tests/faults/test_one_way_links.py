@@ -29,7 +29,7 @@ from tests.faults.network import (
 )
 from tests.kvstore.api.etcd.nodes import decode, encode
 from tests.kvstore.cluster import eventually, kvctl, within
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]
 

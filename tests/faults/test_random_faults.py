@@ -23,7 +23,7 @@ from tests.faults.load import Load, has_equal_data
 from tests.faults.network import CLIENT_HOST, RemoteCluster, remote_cluster
 from tests.faults.policies import changing_policy
 from tests.kvstore.cluster import within
-from tests.operation_counts import operation_counts
+from tests.support.plugins.operation_counts import operation_counts
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

@@ -16,8 +16,8 @@ import kvstore
 from kvstore.cli.exit_codes import ExitCode
 from kvstore.client.admin import Admin, Members
 from tests.kvstore.cluster import Cluster, Kvd, kvctl
-from tests.network_namespaces import command as installed_command
-from tests.ports import free_ports
+from tests.support.environment.network_namespaces import command as installed_command
+from tests.support.environment.ports import free_ports
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

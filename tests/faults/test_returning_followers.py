@@ -16,7 +16,7 @@ import pytest
 import kvstore
 from tests.faults.network import remote_cluster
 from tests.kvstore.cluster import Cluster, resident_memory, within
-from tests.network_namespaces import PrivateHost
+from tests.support.environment.network_namespaces import PrivateHost
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

@@ -16,7 +16,7 @@ from kvstore.cluster_key import make_key
 from tests.faults.network import PORT, Network, address
 from tests.kvstore.cluster import KEY_FILE, READY_WITHIN, Cluster, Kvd, run, within
 from tests.kvstore.engine.etcd.cluster import program
-from tests.network_namespaces import PrivateHost, command
+from tests.support.environment.network_namespaces import PrivateHost, command
 
 HOSTS = (1, 2, 3)
 NODE_USER, APPLICATION_USER, CACHE_GROUP = 10001, 10002, 10003

@@ -11,8 +11,8 @@ from typing import Self
 
 import pytest
 
-from tests.machine import require
-from tests.network_namespaces import first_line, stop
+from tests.support.environment.network_namespaces import first_line, stop
+from tests.support.plugins.machine import require
 
 HERE = Path(__file__).parent
 SOURCES = HERE / "c"

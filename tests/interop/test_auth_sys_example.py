@@ -19,7 +19,7 @@ from rpcgen_py.errors import AuthError, AuthStat
 from rpcgen_py.runtime.process.rate_limited_log import BURST
 from tests.interop.c_programs import PROJECT, require_tools
 from tests.kvstore.cluster import OPTIONS, started
-from tests.network_namespaces import first_line
+from tests.support.environment.network_namespaces import first_line
 
 EXAMPLE = PROJECT / "examples" / "auth_sys"
 

@@ -31,7 +31,7 @@ from tests.interop.c_reader import (
 )
 from tests.kvstore.cli.scripted_server import error, item
 from tests.kvstore.hotcache.real_segments import memory_file
-from tests.machine import NOBODY
+from tests.support.plugins.machine import NOBODY
 
 pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.slow]
 

@@ -19,7 +19,7 @@ from kvstore.cli.exit_codes import ExitCode
 from tests.interop.c_programs import CBuilder, Endpoint, call
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
-from tests.network_namespaces import PrivateHost, command, first_line, stop
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
 
 pytestmark = pytest.mark.slow
 

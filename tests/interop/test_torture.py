@@ -35,7 +35,7 @@ from tests.interop.python_programs import (
     running_server,
 )
 from tests.interop.torture import C_GREETING, MULTI_FRAGMENT, Calls, Torture, unions_in
-from tests.operation_counts import operation_counts
+from tests.support.plugins.operation_counts import operation_counts
 
 pytestmark = pytest.mark.slow
 

@@ -34,8 +34,8 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
 )
 from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
 from tests.interop.c_programs import INTERFACES
-from tests.network_namespaces import command
 from tests.properties.generated_values import GeneratedValues
+from tests.support.environment.network_namespaces import command
 
 
 def describe(unit: ir.Unit, kind: ir.Type, value: Any) -> str:

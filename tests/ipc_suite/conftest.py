@@ -14,8 +14,8 @@ import pytest
 
 import ipc_suite
 from ipc_suite.base.named_object import DIRECTORY
-from tests import breakpoints, fork_server
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
+from tests.support.processes import breakpoints, fork_server
 
 CODE = str(Path(ipc_suite.__file__).parent)
 killed_at_each_step = partial(breakpoints.killed_at_each_step, code=CODE)

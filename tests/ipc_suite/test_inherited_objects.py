@@ -18,8 +18,8 @@ import ipc_suite
 from ipc_suite import ClosedError, IpcTimeout
 from ipc_suite.base.named_object import object_path
 from ipc_suite.base.ofd_locks import is_locked
-from tests import breakpoints
-from tests.forking import Fork, both_forks
+from tests.support.processes import breakpoints
+from tests.support.processes.forking import Fork, both_forks
 
 P = ParamSpec("P")
 

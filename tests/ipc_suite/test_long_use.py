@@ -30,7 +30,7 @@ from ipc_suite import (
     listen,
 )
 from ipc_suite.base.named_object import DIRECTORY, clean
-from tests.ipc_packages import needs_sysv_ipc, transport_marks
+from tests.support.environment.ipc_packages import needs_sysv_ipc, transport_marks
 
 USES_PER_KILL = 50
 """Few repetitions end in SIGKILL, because each of those forks a new process."""

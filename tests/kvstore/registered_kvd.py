@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.kvstore.cluster import Kvd
-from tests.network_namespaces import PrivateHost
+from tests.support.environment.network_namespaces import PrivateHost
 
 PROGRAM = "824377360"
 """The same program number in decimal, as rpcinfo prints it."""

@@ -14,7 +14,7 @@ import pytest
 
 from tests.kvstore.cluster import READY_WITHIN, Cluster, fetch, kvctl, started, within
 from tests.monitoring.files import MONITORING, PAGE, RULES
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 METRIC = re.compile(r"\b(?:kvd|process)_\w+")
 DASHBOARD = json.loads((MONITORING / "dashboard.json").read_text())

@@ -37,9 +37,9 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
     select_arm,
 )
 from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
-from tests.machine import require
 from tests.properties.generated_values import GeneratedValues
 from tests.properties.strategies import TypeValues, exact
+from tests.support.plugins.machine import require
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -17,8 +17,8 @@ import pytest
 from rpcgen_py import AsyncServer, Context, Server, connect
 from rpcgen_py.cli.main import main
 from rpcgen_py.cmdline.command_group import is_closed_pipe
-from tests.network_namespaces import run_in_process
-from tests.other_systems import System
+from tests.platforms.other_systems import System
+from tests.support.environment.network_namespaces import run_in_process
 
 
 def run_command(*words: str | Path) -> str:

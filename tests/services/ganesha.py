@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.network_namespaces import PrivateHost
+from tests.support.environment.network_namespaces import PrivateHost
 
 if TYPE_CHECKING:
     from pathlib import Path

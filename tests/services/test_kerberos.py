@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from rpcgen_py import Kerberos, KerberosServer
 from rpcgen_py.runtime.errors import ProcedureUnavailableError
-from tests.kerberos_realm import ALICE, SCRIPT, Realm, require_kerberos
-from tests.network_namespaces import PrivateHost, command, first_line, stop
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport.harness import CLIENTS, SERVERS, connecting, new_server
+from tests.support.environment.kerberos_realm import ALICE, SCRIPT, Realm, require_kerberos
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.network_namespaces import READY_WITHIN, command, first_line
 from tests.services.ganesha import ganesha, put
 from tests.services.nfs_server import serving
+from tests.support.environment.network_namespaces import READY_WITHIN, command, first_line
 
 if TYPE_CHECKING:
     from types import ModuleType
 
-    from tests.network_namespaces import PrivateHost
+    from tests.support.environment.network_namespaces import PrivateHost
 
 
 pytestmark = pytest.mark.slow

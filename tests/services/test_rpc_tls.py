@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from rpcgen_py import Context, TlsOptions
-from tests.network_namespaces import first_line, stop
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport.harness import CLIENTS, SERVERS, connecting, hosting
+from tests.support.environment.network_namespaces import first_line, stop
+from tests.support.environment.ports import free_ports
 
 
 class SecurityPrograms(NamedTuple):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.network_namespaces import PrivateHost, command
+from tests.support.environment.network_namespaces import PrivateHost, command
 
 pytestmark = pytest.mark.slow
 

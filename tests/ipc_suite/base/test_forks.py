@@ -16,7 +16,7 @@ from ipc_suite import Mutex, RecordFile
 from ipc_suite.base import futex, named_object
 from ipc_suite.base.named_object import ReadOnlyNamedObject, object_path, remove_unused
 from ipc_suite.base.ofd_locks import fork_lock, try_lock_exclusive
-from tests.breakpoints import fork
+from tests.support.processes.breakpoints import fork
 
 NAME = f"{os.getpid()}-forks"
 

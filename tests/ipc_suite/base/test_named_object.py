@@ -52,12 +52,17 @@ from ipc_suite.base.named_object import (
 from ipc_suite.base.ofd_locks import acquire_open_lock
 from ipc_suite.cli.main import PROGRAM
 from ipc_suite.errors import ClosedError, IpcError, ObjectExistsError, ObjectNotFoundError
-from tests import fork_server
-from tests.breakpoints import fork
-from tests.ipc_packages import TRANSPORT_CASES, needs_sysv_ipc, transport_marks
 from tests.ipc_suite.conftest import killed_at_each_step
-from tests.machine import NOBODY, require
-from tests.network_namespaces import PrivateHost, command, first_line, run_in_process
+from tests.support.environment.ipc_packages import TRANSPORT_CASES, needs_sysv_ipc, transport_marks
+from tests.support.environment.network_namespaces import (
+    PrivateHost,
+    command,
+    first_line,
+    run_in_process,
+)
+from tests.support.plugins.machine import NOBODY, require
+from tests.support.processes import fork_server
+from tests.support.processes.breakpoints import fork
 
 KIND = "test"
 

@@ -22,8 +22,8 @@ from ipc_suite.benchmark.transports import (
 )
 from ipc_suite.channels.interface import MessageChannel
 from ipc_suite.channels.transports import TRANSPORTS
-from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
-from tests.network_namespaces import command
+from tests.support.environment.ipc_packages import needs_posix_ipc, needs_sysv_ipc
+from tests.support.environment.network_namespaces import command
 
 
 def benchmark(*options: str, directory: Path) -> subprocess.CompletedProcess[str]:

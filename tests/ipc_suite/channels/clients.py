@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from zlib import crc32
 
-from tests import fork_server
+from tests.support.processes import fork_server
 
 SIZES = (8, 9, 100, 1000, 4071, 4072, 4073, 8000)
 """Sizes of the messages that clients send in turn, in bytes, if the transport allows them.

@@ -18,12 +18,12 @@ from hypothesis import strategies as st
 
 from ipc_suite.channels.interface import MessageClient
 from ipc_suite.cli.demos.jobs import OLDEST_JOB_INTERVAL, JobQueue, ShellJob
-from tests import fork_server
-from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 from tests.ipc_suite.channels.clients import read_line
 from tests.ipc_suite.conftest import run
-from tests.network_namespaces import command
 from tests.rpcgen_py.runtime.transport.harness import wait_until
+from tests.support.environment.ipc_packages import needs_posix_ipc, needs_sysv_ipc
+from tests.support.environment.network_namespaces import command
+from tests.support.processes import fork_server
 
 
 @contextmanager

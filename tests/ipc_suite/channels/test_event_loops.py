@@ -12,7 +12,7 @@ import pytest
 
 from ipc_suite.channels.transports import connect, listen
 from ipc_suite.errors import ClosedError, IpcTimeout
-from tests.ipc_packages import needs_posix_ipc
+from tests.support.environment.ipc_packages import needs_posix_ipc
 
 if TYPE_CHECKING:
     from ipc_suite.channels.interface import MessageChannel, MessageServer

@@ -21,7 +21,7 @@ from ipc_suite.base.named_object import DIRECTORY, HEADER_SIZE, NamedObject, Rea
 from ipc_suite.channels.interface import MessageServer
 from ipc_suite.channels.transports import connect, listen
 from ipc_suite.errors import ClosedError, IpcTimeout
-from tests.ipc_packages import needs_posix_ipc, needs_sysv_ipc
+from tests.support.environment.ipc_packages import needs_posix_ipc, needs_sysv_ipc
 
 
 def send_raw(transport: str, name: str, data: bytes) -> None:

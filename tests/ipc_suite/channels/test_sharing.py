@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from ipc_suite import ClosedError, IpcTimeout, connect, listen, receive_async, send_async
-from tests.breakpoints import every_step, fork, run_with_breakpoint
-from tests.ipc_packages import TRANSPORT_CASES
 from tests.ipc_suite.conftest import CODE
+from tests.support.environment.ipc_packages import TRANSPORT_CASES
+from tests.support.processes.breakpoints import every_step, fork, run_with_breakpoint
 
 pytestmark = [pytest.mark.parametrize("transport", TRANSPORT_CASES), pytest.mark.never_retried]
 both_ways = pytest.mark.parametrize("to", ["server", "client"])

@@ -15,8 +15,8 @@ from ipc_suite.errors import ClosedError, IpcTimeout, ObjectNotFoundError
 from ipc_suite.locks import wait_queue
 from ipc_suite.locks.fair_locks import FairSemaphore, ReadWriteLock
 from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
-from tests.breakpoints import fork, was_killed
 from tests.ipc_suite.conftest import CODE, EACH_STEP, killed_at_each_step
+from tests.support.processes.breakpoints import fork, was_killed
 
 
 def test_readers_share_lock_and_writers_do_not(name: str, shared_data: memoryview) -> None:

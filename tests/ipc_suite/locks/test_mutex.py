@@ -18,8 +18,8 @@ import pytest
 from ipc_suite.base import futex
 from ipc_suite.errors import ClosedError, IpcTimeout
 from ipc_suite.locks.mutex import RECHECK_INTERVAL, Condition, Mutex
-from tests.breakpoints import fork, was_killed
 from tests.ipc_suite.conftest import CODE, killed_at_each_step
+from tests.support.processes.breakpoints import fork, was_killed
 
 
 def test_threads_exclude_each_other(name: str) -> None:

@@ -19,7 +19,7 @@ import pytest
 from ipc_suite import FairSemaphore, Mutex, ReadWriteLock, RecordFile
 from ipc_suite.errors import ClosedError, IpcTimeout
 from ipc_suite.locks import task_lines
-from tests.breakpoints import fork, was_killed
+from tests.support.processes.breakpoints import fork, was_killed
 
 Lock = Callable[[str], Any]
 

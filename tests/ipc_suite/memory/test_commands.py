@@ -13,9 +13,9 @@ import pytest
 from PIL import Image, ImageFilter
 
 from ipc_suite.base.named_object import DIRECTORY
-from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import run
-from tests.network_namespaces import command
+from tests.support.environment.ipc_packages import needs_sysv_ipc
+from tests.support.environment.network_namespaces import command
 
 
 def leftovers(name: str) -> list[Path]:

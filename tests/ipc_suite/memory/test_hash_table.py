@@ -24,9 +24,9 @@ from ipc_suite.errors import (
 from ipc_suite.memory import hash_table
 from ipc_suite.memory.hash_table import HashTable
 from ipc_suite.memory.segment import SystemVSegment
-from tests.breakpoints import fork, killed_at_each_step, was_killed
-from tests.ipc_packages import needs_sysv_ipc
 from tests.ipc_suite.conftest import EACH_STEP
+from tests.support.environment.ipc_packages import needs_sysv_ipc
+from tests.support.processes.breakpoints import fork, killed_at_each_step, was_killed
 
 KEYS = st.binary(max_size=2)
 

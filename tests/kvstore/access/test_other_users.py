@@ -22,7 +22,6 @@ from kvstore.cluster_key import make_key
 from kvstore.service.accounts import hash_password
 from rpcgen_py import AuthSys, Server, TlsOptions, connect
 from rpcgen_py.errors import AuthError
-from tests.certificates import Authority, authority
 from tests.kvstore.api.etcd.nodes import encode, post
 from tests.kvstore.cluster import (
     KEY_FILE,
@@ -36,9 +35,10 @@ from tests.kvstore.cluster import (
 from tests.kvstore.node_log import client_commands
 from tests.kvstore.server.other_user import operator_calls
 from tests.kvstore.service.calls import Calls, arguments, header
-from tests.machine import NOBODY
-from tests.other_users import stranger
-from tests.ports import free_ports
+from tests.support.environment.certificates import Authority, authority
+from tests.support.environment.other_users import stranger
+from tests.support.environment.ports import free_ports
+from tests.support.plugins.machine import NOBODY
 
 pytestmark = [pytest.mark.needs("other users"), pytest.mark.slow, pytest.mark.never_retried]
 

@@ -19,7 +19,7 @@ from kvstore.mvcc.command_results import RequestError
 from kvstore.service.requests import to_kv_error
 from rpcgen_py.runtime.programs import program
 from rpcgen_py.runtime.transport.blocking.server import Server
-from tests.network_namespaces import run_in_process
+from tests.support.environment.network_namespaces import run_in_process
 
 HEADER = kv.kv_reply_header(
     cluster_id=1,

@@ -25,7 +25,7 @@ from kvstore.mvcc import leases
 from kvstore.mvcc.command_results import RequestError
 from kvstore.service.policy import parse_policy
 from tests.kvstore.client.fake_cluster import Cluster, Node
-from tests.network_namespaces import run_in_process
+from tests.support.environment.network_namespaces import run_in_process
 
 pytestmark = pytest.mark.core
 

@@ -9,8 +9,8 @@ import pytest
 
 from ipc_suite.storage.mapped_database import MappedDatabase
 from tests.kvstore.cluster import ENVIRONMENT, ROOT, Kvd, run
-from tests.machine import NOBODY
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
+from tests.support.plugins.machine import NOBODY
 
 
 @pytest.mark.needs("other users")

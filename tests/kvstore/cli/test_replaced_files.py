@@ -19,10 +19,10 @@ from kvstore.local_cluster.cluster_file import CLUSTER_FILE, write_ports
 from kvstore.repair.saved_snapshot import replace_file
 from rpcgen_py.cli.main import main
 from rpcgen_py.cmdline.atomic_write import atomic_write, check_replaceable
-from tests.file_access import DEFAULT_ACL, access_of, grant_read, restrict
-from tests.machine import NOBODY, has
-from tests.other_users import stranger
-from tests.source_tree import PROJECT
+from tests.support.environment.file_access import DEFAULT_ACL, access_of, grant_read, restrict
+from tests.support.environment.other_users import stranger
+from tests.support.environment.source_tree import PROJECT
+from tests.support.plugins.machine import NOBODY, has
 
 CALC = str(PROJECT / "interfaces" / "calc.x")
 EXPORT = b'{"format":"kvctl export 1"}\n'

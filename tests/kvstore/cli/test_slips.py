@@ -12,7 +12,7 @@ import kvstore
 from kvstore.cli.main import PROGRAM
 from kvstore.cli.synced_directory import SyncedDirectory
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, run_at_terminal
-from tests.network_namespaces import command, run_in_process
+from tests.support.environment.network_namespaces import command, run_in_process
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from kvstore.client.results import StatusReply
 from kvstore.local_cluster import cluster
 from kvstore.local_cluster.directory import ClusterDirectory
 from tests.kvstore.cli.scripted_server import HEADER, serving, status_fields
-from tests.network_namespaces import run_in_process
+from tests.support.environment.network_namespaces import run_in_process
 
 REVISION = 1_798_000_000_000_000
 """A revision after a restore, which is the time in microseconds."""

@@ -14,7 +14,7 @@ import pytest
 
 import kvstore
 from tests.kvstore.cluster import Kvd, kvctl, started
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
 
 TEXT = "evil\x1b]0;title\x07\r\x7f\x9b2J"
 """Both a key and its value."""

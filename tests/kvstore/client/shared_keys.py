@@ -15,7 +15,7 @@ from kvstore.hotcache.segments import boot_clock, open_reader, stats_name
 from tests.kvstore.client.fake_cluster import Node
 from tests.kvstore.hotcache.in_memory_cache import FAR
 from tests.kvstore.hotcache.real_segments import writer_of
-from tests.machine import require
+from tests.support.plugins.machine import require
 
 SIZE = 1 << 18
 """Size of the shared memory in bytes."""

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from tests.certificates import authority
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, python, tls_flags
-from tests.machine import require
+from tests.support.environment.certificates import authority
+from tests.support.plugins.machine import require
 
 COMMON = """
 import asyncio, os, sys, threading, time
@@ -254,7 +254,7 @@ with kvstore.connect(SERVER, local_cache=True, timeout=20.0) as store:
 FORK_IN_C = f"""
 sys.path.append({str(Path(__file__).parents[3])!r})
 from kvstore.client import members
-from tests.forking import fork_in_c
+from tests.support.processes.forking import fork_in_c
 os.fork, members.FIRST_PAUSE = fork_in_c, 600.0  # no thread must wake up during the fork
 """
 

@@ -13,7 +13,7 @@ import pytest
 from kvstore import errors
 from kvstore.cli.exit_codes import ExitCode
 from tests.kvstore.cluster import Kvd, kvctl, started
-from tests.network_namespaces import command, first_line
+from tests.support.environment.network_namespaces import command, first_line
 
 Connect = Callable[..., Any]
 

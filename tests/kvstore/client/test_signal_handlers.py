@@ -13,11 +13,11 @@ import pytest
 import kvstore
 from kvstore.client.leases import LeaseKeeper
 from kvstore.errors import DeadlineExceededError, StoreClosedError
-from tests.breakpoints import run_with_breakpoint
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.client.interruptions import CODE, IS_SOAK
 from tests.kvstore.client.shared_keys import SharedKeys
 from tests.rpcgen_py.runtime.transport.harness import in_thread, wait_until
+from tests.support.processes.breakpoints import run_with_breakpoint
 
 Operation = Callable[[kvstore.Store], object]
 

@@ -22,7 +22,7 @@ from ipc_suite.base.named_object import clean
 from kvstore.client import members
 from sunrpc_calc.service import Calculator1
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, fetch, run, started, within
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.never_retried]
 

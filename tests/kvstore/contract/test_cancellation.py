@@ -19,9 +19,9 @@ import pytest
 
 import kvstore
 from kvstore import KvError
-from tests.breakpoints import run_with_breakpoints
 from tests.kvstore.client.interruptions import CODE, IS_SOAK, ignore_dropped_interrupt, interrupt
 from tests.kvstore.contract.conftest import Nodes
+from tests.support.processes.breakpoints import run_with_breakpoints
 
 pytestmark = pytest.mark.never_retried
 

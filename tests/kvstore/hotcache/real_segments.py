@@ -14,7 +14,7 @@ from kvstore.hotcache.node_segment import CacheSegment, sweep
 from kvstore.hotcache.segments import no_semaphore_reason, semaphore_key
 from kvstore.hotcache.writer import SegmentWriter
 from tests.kvstore.hotcache.in_memory_cache import RoundRobinEviction
-from tests.machine import require
+from tests.support.plugins.machine import require
 
 GEOMETRY = Geometry(buckets=2, ways=64, slot_bytes=512)
 """Holds any 64 keys without an eviction, even if the random hash puts them all in one bucket."""

@@ -14,12 +14,12 @@ from typing import Any, Self
 
 from kvstore._generated import kv
 from rpcgen_py.runtime.wire.record_marking import LAST
-from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import READY_WITHIN, Kvd, fetch, within
 from tests.kvstore.failing_disk_node import FAULT_SUFFIX, HANGS
 from tests.kvstore.service.calls import PROCEDURES, arguments, header
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
+from tests.support.processes.fork_server import FORKED_PYTHON
 
 PATIENT = header(deadline_ms=60_000)
 """A header with the longest deadline."""

@@ -11,7 +11,7 @@ from tests.kvstore.changes import interval, single
 from tests.kvstore.cluster import READY_WITHIN, Cluster, within
 from tests.kvstore.limits.crowd import LARGE_PUT, Connect, LimitedNode, closed_among, long_poll
 from tests.kvstore.limits.page import documented
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ import pytest
 from kvstore.cli.main import PROGRAM
 from kvstore.local_cluster.directory import ClusterDirectory
 from tests.kvstore.cluster import kvctl, run
-from tests.machine import NOBODY, require
+from tests.support.plugins.machine import NOBODY, require
 
 
 def prepare(root: Path, script: str) -> Path:

@@ -35,7 +35,7 @@ from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, run_at_terminal, small_disk
 from tests.kvstore.records import entry
 from tests.kvstore.storage.reference_log import reopen_log
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.core
 

@@ -35,7 +35,7 @@ from kvstore.storage.vfs import OsVfs
 from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, started
 from tests.kvstore.mvcc.state_machines import apply
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
 
 KEYS = 50
 TERM = 3

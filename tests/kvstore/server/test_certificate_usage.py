@@ -12,8 +12,8 @@ from kvstore.engine.cluster.peers.discovery import StartupError
 from kvstore.server.listeners import load_certificates
 from kvstore.server.options import parse
 from rpcgen_py import TlsOptions
-from tests.certificates import Authority, authority
 from tests.kvstore.cluster import Cluster, Kvd, tls_flags
+from tests.support.environment.certificates import Authority, authority
 
 ONLY_SERVER = "extendedKeyUsage=serverAuth"
 

@@ -22,7 +22,7 @@ from kvstore.storage.vfs import OsVfs
 from kvstore.storage.wal import Wal
 from tests.faults.network import CLIENT_HOST, RemoteKvd, address, remote_cluster
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.core
 

@@ -19,11 +19,11 @@ from msgspec.structs import replace
 from kvstore._generated import kv
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor, authsys_parms
 from rpcgen_py.runtime.wire.record_marking import RecordParser
-from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.changes import EVERYTHING, put_op, range_op
 from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.service.calls import PROCEDURES, arguments, header
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
+from tests.support.processes.fork_server import FORKED_PYTHON
 
 SLOW_PATH = """
 from kvstore.engine.cluster.node.node import Node

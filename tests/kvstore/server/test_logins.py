@@ -21,7 +21,7 @@ from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import InvalidRequestError, PermissionDeniedError
 from kvstore.service.accounts import hash_password
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, started
-from tests.network_namespaces import command, first_line
+from tests.support.environment.network_namespaces import command, first_line
 
 LOGIN: dict[str, Any] = {"user": "app", "password": "a:secret", "timeout": 60}
 PUBLIC_STATUS = '[[allow]]\noperations = ["status"]\n'

@@ -15,7 +15,6 @@ import pytest
 
 import kvstore
 from kvstore.errors import NoSpaceError
-from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.cluster import (
     Cluster,
     Kvd,
@@ -26,6 +25,7 @@ from tests.kvstore.cluster import (
     within,
 )
 from tests.kvstore.corrupting_node import CORRUPTED_KEY
+from tests.support.processes.fork_server import FORKED_PYTHON
 
 pytestmark = pytest.mark.slow
 CORRUPTING_NODE = [FORKED_PYTHON, "-m", "tests.kvstore.corrupting_node"]

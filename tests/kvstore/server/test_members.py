@@ -16,8 +16,8 @@ import kvstore
 from kvstore import errors
 from kvstore.client.admin import Admin
 from tests.kvstore.cluster import READY_WITHIN, Cluster, Kvd, fetch, kvctl, within
-from tests.network_namespaces import command
-from tests.ports import free_ports
+from tests.support.environment.network_namespaces import command
+from tests.support.environment.ports import free_ports
 
 
 def is_reachable(operator: Admin, node: int) -> bool:

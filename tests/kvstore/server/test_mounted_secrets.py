@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.kvstore.cluster import run
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
 
 pytestmark = pytest.mark.needs("other users")
 

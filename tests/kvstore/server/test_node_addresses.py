@@ -10,7 +10,7 @@ import pytest
 
 from tests.faults.network import PORT, Network, RemoteKvd, address, thread_on
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

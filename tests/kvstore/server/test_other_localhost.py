@@ -16,9 +16,9 @@ from kvstore.cli.quick_get import quick_get
 from kvstore.server import listeners
 from rpcgen_py import Address
 from tests.kvstore.cluster import Kvd, fetch
-from tests.machine import NOBODY, has
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.rpcbind_hosts import as_user
+from tests.support.environment.ports import free_ports
+from tests.support.plugins.machine import NOBODY, has
 
 pytestmark = pytest.mark.needs("::1")
 

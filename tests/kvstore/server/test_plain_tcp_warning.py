@@ -12,7 +12,7 @@ from kvstore.cli.exit_codes import ExitCode
 from kvstore.local_cluster.directory import create_certificates
 from tests.kvstore.cluster import Kvd, kvctl, run_until_exit_code, started
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
-from tests.network_namespaces import command
+from tests.support.environment.network_namespaces import command
 
 WARNING = b"require TLS, or let clients use only Unix sockets"
 POLICY = b'[[allow]]\noperations = ["read"]\n'

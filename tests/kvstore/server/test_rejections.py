@@ -19,12 +19,12 @@ from typing import Any
 import pytest
 
 from kvstore._generated import kv
-from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.api.etcd.nodes import ApiCluster
 from tests.kvstore.changes import prefix, put_op, range_op, txn_op
 from tests.kvstore.cluster import Cluster, Kvd, within
 from tests.kvstore.garbage_counting_node import FULL, LARGE_BYTES, PREFIX
 from tests.kvstore.service.calls import arguments, header
+from tests.support.processes.fork_server import FORKED_PYTHON
 
 pytestmark = pytest.mark.slow
 

@@ -22,12 +22,12 @@ from kvstore._generated import admin, kv
 from kvstore.cli.exit_codes import ExitCode
 from kvstore.errors import NodeBusyError, PermissionDeniedError, TlsHandshakeError
 from rpcgen_py import TlsOptions, connect
-from tests.certificates import Authority, authority
-from tests.kerberos_realm import ALICE, Realm
 from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, kvctl, tls_flags, within
 from tests.kvstore.service.calls import Calls, arguments
-from tests.machine import require
-from tests.ports import free_ports
+from tests.support.environment.certificates import Authority, authority
+from tests.support.environment.kerberos_realm import ALICE, Realm
+from tests.support.environment.ports import free_ports
+from tests.support.plugins.machine import require
 
 pytestmark = pytest.mark.slow
 

@@ -18,8 +18,8 @@ import pytest
 
 from tests.docs.pages import PROJECT
 from tests.kvstore.cluster import READY_WITHIN, kvctl, run, started
-from tests.network_namespaces import command
-from tests.ports import free_ports
+from tests.support.environment.network_namespaces import command
+from tests.support.environment.ports import free_ports
 
 UID = 54321
 SYSTEMD_FILES = PROJECT / "deploy/systemd"

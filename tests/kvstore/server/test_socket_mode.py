@@ -15,7 +15,7 @@ from kvstore.cli.main import PROGRAM
 from kvstore.errors import KvError
 from kvstore.server.options import parse
 from tests.kvstore.cluster import Kvd
-from tests.network_namespaces import command, run_in_process
+from tests.support.environment.network_namespaces import command, run_in_process
 
 
 @pytest.mark.slow_repetitions

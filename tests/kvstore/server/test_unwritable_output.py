@@ -18,8 +18,8 @@ from rpcgen_py import connect
 from rpcgen_py.errors import RpcError
 from sunrpc_calc._generated.calc import CALC_V1Client, operands
 from tests.kvstore.cluster import ENVIRONMENT, READY_WITHIN, started, within
-from tests.network_namespaces import command
-from tests.ports import free_ports
+from tests.support.environment.network_namespaces import command
+from tests.support.environment.ports import free_ports
 
 SERVE = """
 import sys

@@ -18,10 +18,10 @@ from rpcgen_py.runtime.programs.program import Version
 from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service
 from rpcgen_py.runtime.rpcbind.locate import find
 from rpcgen_py.runtime.rpcbind.portmapper import PortmapperVersion2, Registry
-from tests.network_namespaces import PrivateHost, command, first_line
 from tests.rpcgen_py.runtime.rpcbind.conftest import NullService
 from tests.rpcgen_py.runtime.rpcbind_hosts import network_of, start_portmapper
 from tests.rpcgen_py.runtime.transport.harness import hosting
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
 RPCGEN_PY = command("rpcgen-py")
 CALC = 0x31230000

@@ -17,12 +17,18 @@ from typing import Any
 
 import pytest
 
-from tests import fork_server
 from tests.calc.servers import running
 from tests.kvstore.cluster import within
-from tests.network_namespaces import READY_WITHIN, PrivateHost, command, first_line, stop
 from tests.rpcgen_py.capture.calc import CALC, call, reply
 from tests.rpcgen_py.runtime.wire.messages import record
+from tests.support.environment.network_namespaces import (
+    READY_WITHIN,
+    PrivateHost,
+    command,
+    first_line,
+    stop,
+)
+from tests.support.processes import fork_server
 
 
 class Trace:

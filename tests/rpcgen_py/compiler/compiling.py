@@ -22,7 +22,7 @@ from rpcgen_py.compiler.codegen.generate_module import generate
 from rpcgen_py.compiler.codegen.line_breaks import WIDTH
 from rpcgen_py.compiler.diagnostics import CompileError, Diagnostic
 from rpcgen_py.compiler.frontend import load
-from tests.machine import require
+from tests.support.plugins.machine import require
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

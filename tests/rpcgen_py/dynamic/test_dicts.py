@@ -10,7 +10,7 @@ import pytest
 
 from rpcgen_py import from_dict, linked_list, to_dict
 from rpcgen_py.errors import XdrError
-from tests.breakpoints import count_lines
+from tests.support.processes.breakpoints import count_lines
 
 if TYPE_CHECKING:
     from types import ModuleType

@@ -17,7 +17,7 @@ from typing import Literal, Self
 from rpcgen_py.runtime.rpcbind.client import Rpcbind
 from rpcgen_py.runtime.transport.client import connect
 from rpcgen_py.runtime.transport.connection import Connection
-from tests.network_namespaces import PrivateHost, command, first_line
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
 Kind = Literal["rpcbind", "portmapper"]
 Netid = Literal["local", "tcp", "udp", "tcp6", "udp6"]

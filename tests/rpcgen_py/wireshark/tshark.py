@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from rpcgen_py.wireshark.generate import generate
-from tests.machine import require
+from tests.support.plugins.machine import require
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -18,7 +18,7 @@ import hpack
 from kvstore._generated import etcd_pb2 as pb
 from tests.kvstore.api.etcd.grpc_calls import frame as grpc_frame
 from tests.kvstore.api.etcd.nodes import encode
-from tests.other_users import stranger_if_possible
+from tests.support.environment.other_users import stranger_if_possible
 
 LARGE_KEY = b"other/large"
 """A key with a value of 1 MB, in the attacker's prefix."""

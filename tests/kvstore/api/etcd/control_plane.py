@@ -17,7 +17,7 @@ import pytest
 
 from tests.kvstore.api.etcd.nodes import Response
 from tests.kvstore.cluster import ROOT, run, started, within
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 SEARCH_PATH = os.pathsep.join([str(ROOT / "build/kubernetes/bin"), *os.get_exec_path()])
 PROGRAMS = {

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, fetch, run
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 
 class Response(NamedTuple):

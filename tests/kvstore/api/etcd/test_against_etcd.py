@@ -15,8 +15,8 @@ from kvstore._generated import etcd_pb2 as pb
 from tests.kvstore.api.etcd.against_etcd.refusals import CAUSES, documented_errors, listed_refusal
 from tests.kvstore.api.etcd.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.cluster import ROOT, started
-from tests.machine import require
-from tests.operation_counts import operation_counts
+from tests.support.plugins.machine import require
+from tests.support.plugins.operation_counts import operation_counts
 
 SEED = int(os.environ.get("SUNRPC_KV_SEED") or 0)
 

@@ -19,7 +19,7 @@ from tests.kvstore.api.etcd.against_etcd.stores import directory_in_memory
 from tests.kvstore.api.etcd.attacks import ATTACKS, LARGE_KEY, SMALL_KEYS, Attacker
 from tests.kvstore.api.etcd.nodes import ApiCluster, encode, post
 from tests.kvstore.cluster import Kvd, fetch, resident_memory
-from tests.machine import require
+from tests.support.plugins.machine import require
 
 pytestmark = pytest.mark.slow
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from kvstore.service.policy import Operation
-from tests.certificates import authority
 from tests.kvstore.api.etcd.json_calls import policy
 from tests.kvstore.api.etcd.nodes import ApiCluster, ApiNode, encode, post
 from tests.kvstore.cluster import ENVIRONMENT, Server, run, started, tls_flags, within
+from tests.support.environment.certificates import authority
 
 pytestmark = [
     pytest.mark.slow,

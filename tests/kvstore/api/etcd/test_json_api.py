@@ -12,7 +12,7 @@ from kvstore._generated import kv
 from tests.kvstore.api.etcd.nodes import ApiNode, Response, encode, post
 from tests.kvstore.cluster import DENIALS, fetch, run_in_threads
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.core
 

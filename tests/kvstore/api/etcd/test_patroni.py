@@ -17,8 +17,8 @@ import pytest
 from tests.kvstore.api.etcd.json_calls import policy
 from tests.kvstore.api.etcd.nodes import ApiCluster
 from tests.kvstore.cluster import ENVIRONMENT, fetch, run, started, within
-from tests.network_namespaces import command
-from tests.ports import free_ports
+from tests.support.environment.network_namespaces import command
+from tests.support.environment.ports import free_ports
 
 POSTGRESQL = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
 

@@ -11,7 +11,7 @@ import pytest
 from kvstore._generated import etcd_pb2 as pb
 from kvstore.api.etcd.transactions import txn
 from kvstore.api.etcd.translation import ApiError
-from tests.breakpoints import count_lines
+from tests.support.processes.breakpoints import count_lines
 
 pytestmark = pytest.mark.core
 

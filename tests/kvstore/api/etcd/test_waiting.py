@@ -38,7 +38,7 @@ from tests.kvstore.api.http.client import holds_nothing, serving
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
 from tests.kvstore.cluster import eventually, fetch, started, within
 from tests.kvstore.service.fake_node import FakeNode, outage_of
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 PUT = frame(pb.PutRequest(key=b"k"))
 RENEWAL = frame(pb.LeaseKeepAliveRequest(ID=1))

@@ -13,9 +13,9 @@ from kvstore.api.http import server
 from kvstore.api.http.messages import HttpError, HttpResponse
 from kvstore.api.http.requests import HttpRequest
 from rpcgen_py.runtime.tls.session import TlsContexts
-from tests.certificates import authority
 from tests.kvstore.api.http.client import LoopbackServer, exchange, send, serving
 from tests.kvstore.api.http.handlers import Endless, Gate, echo
+from tests.support.environment.certificates import authority
 
 pytestmark = pytest.mark.core
 

@@ -20,12 +20,12 @@ from kvstore.api.http.quotas import MAX_LARGE_REQUESTS
 from kvstore.api.http.requests import MAX_BACKLOG, HttpRequest, OpenRequests
 from rpcgen_py.runtime.tls.session import TlsContexts
 from rpcgen_py.runtime.transport.aio.turns import TIME_SLICE
-from tests.certificates import authority
 from tests.kvstore.api.http.client import LoopbackServer, exchange, holds_nothing, serving
 from tests.kvstore.api.http.handlers import Endless, Gate, echo
 from tests.kvstore.api.http.http2_client import Http2Client, connect_http2
 from tests.kvstore.cluster import eventually
 from tests.rpcgen_py.runtime.transport.work_clock import MAX_STALL, WorkClock
+from tests.support.environment.certificates import authority
 
 MIB = 1 << 20
 

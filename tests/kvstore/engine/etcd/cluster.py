@@ -19,9 +19,9 @@ from typing import ClassVar, Self
 import pytest
 
 from kvstore.engine.etcd import EtcdOptions
-from tests.certificates import Authority
 from tests.kvstore.cluster import ROOT, Cluster, Kvd, fetch, freeze, rotate_servers
-from tests.ports import free_ports
+from tests.support.environment.certificates import Authority
+from tests.support.environment.ports import free_ports
 
 READY_WITHIN = 60.0
 

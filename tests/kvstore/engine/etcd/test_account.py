@@ -23,7 +23,7 @@ from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import kvctl, within
 from tests.kvstore.engine.etcd.cluster import PAGE, EtcdCluster, EtcdKvd, program
 from tests.kvstore.engine.etcd.fake_client import soon
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

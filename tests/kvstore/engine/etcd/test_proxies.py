@@ -10,7 +10,7 @@ from pathlib import Path
 import kvstore
 from tests.kvstore.cluster import run
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd, program
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
 
 @contextmanager

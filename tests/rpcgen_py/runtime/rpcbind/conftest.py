@@ -17,8 +17,8 @@ from rpcgen_py.runtime.rpcbind.client import Rpcbind
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.connection import Connection
 from rpcgen_py.runtime.wire.address import Address, parse_address
-from tests.network_namespaces import PrivateHost
 from tests.rpcgen_py.runtime.rpcbind_hosts import Host, Netid, network_of
+from tests.support.environment.network_namespaces import PrivateHost
 
 _programs = itertools.count(0x20000000)
 

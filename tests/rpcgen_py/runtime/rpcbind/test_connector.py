@@ -36,8 +36,8 @@ from sunrpc_calc._generated.calc import (
     operands,
 )
 from sunrpc_calc.service import Calculator1
-from tests.certificates import authority
-from tests.ports import free_ports
+from tests.support.environment.certificates import authority
+from tests.support.environment.ports import free_ports
 
 Add = Callable[..., int]
 

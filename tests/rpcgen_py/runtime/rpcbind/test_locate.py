@@ -33,8 +33,6 @@ from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.dialer import Backoff
 from rpcgen_py.runtime.wire.address import Address, parse_address
 from sunrpc_calc._generated.calc import CALC_PROG
-from tests.network_namespaces import PrivateHost, command, first_line
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.rpcbind.conftest import NullService
 from tests.rpcgen_py.runtime.rpcbind.quirky_portmapper import (
     Quirk,
@@ -49,6 +47,8 @@ from tests.rpcgen_py.runtime.transport.harness import (
     serving,
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO, TEST_V1
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line
+from tests.support.environment.ports import free_ports
 
 SERVICE = Version("SERVICE", 300, 1, procedures=())
 

@@ -17,8 +17,8 @@ from typing import NamedTuple
 import pytest
 
 from tests.calc.servers import OLD_SERVER
-from tests.network_namespaces import PrivateHost, command, first_line, stop
 from tests.rpcgen_py.runtime.rpcbind_hosts import portmappers
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
 
 ALICE, BOB = 1000, 1001
 _, *OLD_SERVER_ARGUMENTS = OLD_SERVER  # without the interpreter

@@ -13,9 +13,9 @@ import pytest
 
 from rpcgen_py.runtime.rpcbind.client import Service
 from tests.interop.c_programs import CBuilder, Endpoint
-from tests.network_namespaces import PrivateHost, command, first_line
 from tests.rpcgen_py.runtime.rpcbind.conftest import ConnectRpcbind
 from tests.rpcgen_py.runtime.rpcbind_hosts import NETIDS, Host
+from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
 CALC = 0x31230000
 OWNER = 1000

@@ -12,13 +12,13 @@ import pytest
 from rpcgen_py import AuthSys, TlsOptions, connect, connect_async, expect, find
 from rpcgen_py.errors import ConnectError, RpcError
 from sunrpc_calc._generated.calc import CALC_V2, answer_CALC_OK, operands
-from tests.certificates import authority
-from tests.other_systems import System
+from tests.platforms.other_systems import System
 from tests.rpcgen_py.runtime.transport import harness
 from tests.rpcgen_py.runtime.transport.callbacks import CALLBACK_PROGRAM, AsyncDoubling, Doubling
 from tests.rpcgen_py.runtime.transport.callbacks import serving as serving_with_callbacks
 from tests.rpcgen_py.runtime.transport.service import BIG, ECHO, HOLD, TEST_V1
 from tests.rpcgen_py.runtime.wire.messages import opaque
+from tests.support.environment.certificates import authority
 
 SIZE = 5000
 

@@ -14,7 +14,6 @@ import ipc_suite
 from rpcgen_py import NO_REPLY, ChannelConnection, ChannelServer, Context
 from rpcgen_py.runtime.transport import channel
 from rpcgen_py.testing import connect_to
-from tests.ipc_packages import TRANSPORT_CASES
 from tests.rpcgen_py.runtime.transport.harness import (
     connecting,
     in_thread,
@@ -23,6 +22,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
     wait_until,
 )
 from tests.rpcgen_py.runtime.transport.service import HOLD, SILENT, Service
+from tests.support.environment.ipc_packages import TRANSPORT_CASES
 
 TIMEOUT = 20
 

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from rpcgen_py.runtime.transport.client import connect
-from tests.certificates import authority
 from tests.rpcgen_py.runtime.transport.harness import (
     TRANSPORTS,
     WITH_TLS,
@@ -20,6 +19,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
     serving,
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO
+from tests.support.environment.certificates import authority
 
 UNDER_GEVENT = """
 from gevent import monkey

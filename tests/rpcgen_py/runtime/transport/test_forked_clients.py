@@ -14,8 +14,6 @@ import pytest
 from rpcgen_py import connect, connect_async
 from rpcgen_py.errors import ConnectionClosedError, RpcError
 from sunrpc_calc._generated.calc import CALC_V1Client, operands
-from tests.forking import both_forks
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport.callbacks import publishing
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
@@ -25,12 +23,14 @@ from tests.rpcgen_py.runtime.transport.harness import (
     wait_until,
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO
+from tests.support.environment.ports import free_ports
+from tests.support.processes.forking import both_forks
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from tests.forking import Fork
+    from tests.support.processes.forking import Fork
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
 

@@ -18,11 +18,11 @@ from rpcgen_py import TlsOptions, connect, connect_async
 from rpcgen_py.errors import RpcError
 from rpcgen_py.runtime.transport.waiting import result_of, run_blocking
 from rpcgen_py.runtime.wire.address import FoundAddress, parse_address
-from tests.certificates import authority
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport.harness import LOOPS, STEP_TIMEOUT, serving
 from tests.rpcgen_py.runtime.transport.service import ECHO, SILENT
 from tests.rpcgen_py.runtime.transport.signing import Signing
+from tests.support.environment.certificates import authority
+from tests.support.environment.ports import free_ports
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

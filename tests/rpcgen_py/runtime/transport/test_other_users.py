@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from rpcgen_py import Server
-from tests.machine import NOBODY
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.rpcbind_hosts import as_user
+from tests.support.environment.ports import free_ports
+from tests.support.plugins.machine import NOBODY
 
 
 @pytest.mark.needs("other users")

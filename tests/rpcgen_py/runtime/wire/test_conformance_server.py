@@ -16,7 +16,6 @@ from rpcgen_py.runtime.programs.context import Peer
 from rpcgen_py.runtime.protocol.server_core import Call, ServerConnection, ServerCore
 from rpcgen_py.runtime.wire.address import Address
 from rpcgen_py.runtime.wire.record_marking import RecordError, RecordParser
-from tests.machine import has
 from tests.rpcgen_py.runtime.transport.harness import (
     SERVERS,
     TRANSPORTS,
@@ -43,6 +42,7 @@ from tests.rpcgen_py.runtime.wire.service import (
     Sync2,
     policy,
 )
+from tests.support.plugins.machine import has
 
 pytestmark = pytest.mark.logs_traceback("this sum fails on purpose")
 

@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kvstore._generated import kv
-from tests.fork_server import FORKED_PYTHON
 from tests.kvstore.api.etcd.nodes import ApiNode
 from tests.kvstore.cluster import ROOT
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
+from tests.support.processes.fork_server import FORKED_PYTHON
 
 NO_ETCD = "needs etcd 3.5: run `.ci/install_etcd build/etcd`, or set SUNRPC_KV_ETCD to the program"
 

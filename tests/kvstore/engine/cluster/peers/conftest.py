@@ -1,6 +1,6 @@
 """Nodes that talk to each other over real sockets.
 
-The fixtures are entered in the event loop of each test (`tests.asynchronous`).
+The fixtures are entered in the event loop of each test (`tests.support.plugins.asynchronous`).
 """
 
 from __future__ import annotations

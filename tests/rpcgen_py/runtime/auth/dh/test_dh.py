@@ -33,8 +33,6 @@ from rpcgen_py.runtime.errors import AuthError, AuthStat, BadReplyError, Credent
 from rpcgen_py.runtime.programs.context import Peer
 from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncServer, operands
 from sunrpc_calc.service import Calculator1
-from tests.network_namespaces import first_line, run_in_process
-from tests.ports import free_ports
 from tests.rpcgen_py.runtime.transport import harness
 from tests.rpcgen_py.runtime.transport.harness import (
     TCP,
@@ -46,6 +44,8 @@ from tests.rpcgen_py.runtime.transport.harness import (
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO
 from tests.rpcgen_py.runtime.wire.messages import auth as packed_auth
+from tests.support.environment.network_namespaces import first_line, run_in_process
+from tests.support.environment.ports import free_ports
 
 AUTH_DH = 3
 

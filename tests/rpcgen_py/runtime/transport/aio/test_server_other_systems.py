@@ -12,7 +12,7 @@ import pytest
 
 from rpcgen_py.runtime.transport.aio.server import AsyncServer
 from rpcgen_py.runtime.transport.client import connect_async
-from tests.other_systems import System
+from tests.platforms.other_systems import System
 from tests.rpcgen_py.runtime.transport.harness import run
 from tests.rpcgen_py.runtime.transport.service import ECHO, AsyncService
 

@@ -11,8 +11,7 @@ import pytest
 from rpcgen_py import TlsOptions
 from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.client import connect
-from tests.certificates import authority
-from tests.other_systems import System
+from tests.platforms.other_systems import System
 from tests.rpcgen_py.runtime.transport.harness import (
     in_thread,
     invoke,
@@ -24,6 +23,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
     wait_until_closed,
 )
 from tests.rpcgen_py.runtime.transport.service import BIG, ECHO, HOLD, request
+from tests.support.environment.certificates import authority
 
 
 def serve(server_address: str, ca: str = "", cert: str = "", key: str = "") -> None:

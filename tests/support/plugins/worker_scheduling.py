@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from xdist.scheduler import EachScheduling, LoadFileScheduling  # type: ignore[import-untyped]
 
-from tests.machine import usable_cores
+from tests.support.plugins.machine import usable_cores
 
 _LONGEST = (
     "tests/containers/",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.machine import NOBODY, has
+from tests.support.plugins.machine import NOBODY, has
 
 ACL = "system.posix_acl_access"
 DEFAULT_ACL = "system.posix_acl_default"

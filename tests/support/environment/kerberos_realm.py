@@ -12,9 +12,9 @@ from typing import Self
 
 import pytest
 
-from tests.ports import free_ports
+from tests.support.environment.ports import free_ports
 
-SCRIPT = Path(__file__).parents[1] / "docs/rpc/realm.sh"
+SCRIPT = Path(__file__).parents[3] / "docs/rpc/realm.sh"
 ALICE = "alice@EXAMPLE.TEST"
 
 

@@ -24,7 +24,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.reruns import FinalError
+from tests.support.plugins.reruns import FinalError
 
 LIMIT = 300
 """Seconds for a quick test, and for its fixtures. On a quiet machine, none needs a tenth."""

@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
-from tests.machine import NOBODY, has
+from tests.support.plugins.machine import NOBODY, has
 
 _libc = ctypes.CDLL(None)
 

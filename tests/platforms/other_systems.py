@@ -13,8 +13,8 @@ the other system are missing, too.
 
 Commands and other tests can run in the simulation, too:
 
-    python -m tests.other_systems windows kvstore get KEY
-    python -m tests.other_systems macos pytest -n0 tests/calc
+    python -m tests.platforms.other_systems windows kvstore get KEY
+    python -m tests.platforms.other_systems macos pytest -n0 tests/calc
 """
 
 from __future__ import annotations
@@ -65,7 +65,10 @@ _INSTALLED: Final = tuple(
     {sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")}
 )
 
-_REAL_MACHINE: Final = ("/tests/machine.py", "/tests/hanging_tests.py")
+_REAL_MACHINE: Final = (
+    "/tests/support/plugins/machine.py",
+    "/tests/support/plugins/hanging_tests.py",
+)
 """Plugins that prepare the real machine for tests, so they see all names."""
 
 
@@ -84,7 +87,7 @@ class System(Protocol):
 )
 def system(request: pytest.FixtureRequest) -> Iterator[System]:
     """Yield a callable that runs a function on a simulated system, one process per test file."""
-    from tests.machine import require  # not in the simulated process
+    from tests.support.plugins.machine import require  # not in the simulated process
 
     require("dev extra")  # for mypy's stubs
     system_options = SYSTEMS[request.param]

@@ -24,9 +24,9 @@ from unittest.mock import patch
 
 import pytest
 
-from tests import fork_server
-from tests.logged_tracebacks import scan_output
-from tests.machine import require
+from tests.support.plugins.logged_tracebacks import scan_output
+from tests.support.plugins.machine import require
+from tests.support.processes import fork_server
 
 NEEDS_RPCBIND = "needs rpcbind"
 

@@ -73,7 +73,7 @@ MODULES = (
 )
 """Modules that many commands need. Each command imports the rest itself."""
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[3]
 
 NETWORK = Path("/proc/thread-self/ns/net")
 """The current thread's network namespace, which may be that of a simulated host."""

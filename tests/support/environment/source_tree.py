@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-PROJECT = Path(__file__).resolve().parents[1]
+PROJECT = Path(__file__).resolve().parents[3]
 DIRECTORIES = ("calc", "deploy", "interfaces", "ipc_suite", "kvstore", "rpcgen_py")
 FILES = ("LICENSE", "README.md", "pyproject.toml")
 

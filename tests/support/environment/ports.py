@@ -8,7 +8,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.machine import has
+from tests.support.plugins.machine import has
 
 _FIRST, _LAST = 20_000, 32_000
 """This range is below the kernel's ephemeral ports (ip(7), ip_local_port_range).

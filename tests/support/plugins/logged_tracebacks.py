@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.reruns import FinalError
+from tests.support.plugins.reruns import FinalError
 
 MESSAGE = "an unexpected traceback was logged"
 """The start of the failure's message."""

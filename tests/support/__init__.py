@@ -1,0 +1,1 @@
+"""Helpers for the tests of all packages. They import nothing from the other test directories."""

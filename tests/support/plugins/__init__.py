@@ -1,0 +1,1 @@
+"""pytest plugins that select, schedule, check and report the tests."""

@@ -1,0 +1,1 @@
+"""Helpers that start, fork and interrupt processes."""
