@@ -1,4 +1,8 @@
-"""The `.x` compiler: source → lexer → parser → ast → resolve → ir → generate_* → module text.
+"""The `.x` compiler, with one package for each phase.
+
+    source ── syntax ──► syntax trees ── semantics ──► ir ── codegen ──► Python module
+
+`frontend` runs the first two phases, and is all that tools need if they only read an interface.
 
 Its contract:
 

@@ -54,8 +54,8 @@ C_SCENARIOS = [name for name in SCENARIOS if name.startswith(("age", "own write"
 
 BARRIER = "DMB ISH"
 
-# What a lock executes in its place, according to tests/ipc_suite/base/trace_barrier.py. The register {0}
-# holds the address of a new lock, and {1} the number 1.
+# What a lock executes in its place, according to tests/ipc_suite/base/trace_barrier.py. The
+# register {0} holds the address of a new lock, and {1} the number 1.
 LOCKS = {
     "ARMv8.0": "STLR WZR,[{0}]; LDAXR W28,[{0}]",
     "ARMv8.1, semaphore": "MOV W28,#0; CASL W28,{1},[{0}]; MOV W28,#1; CASA W28,WZR,[{0}]",
