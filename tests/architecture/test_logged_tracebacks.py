@@ -86,7 +86,11 @@ def test_only_unexpected_tracebacks_fail(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(TESTS)
     environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
     environment |= {"PYTHONPATH": str(Path(__file__).parents[2]), "COLUMNS": "200"}
-    options = "--disable-plugin-autoload", "-ptests.support.plugins.logged_tracebacks", "--basetemp=temporary"
+    options = (
+        "--disable-plugin-autoload",
+        "-ptests.support.plugins.logged_tracebacks",
+        "--basetemp=temporary",
+    )
     result = subprocess.run(
         [sys.executable, "-m", "pytest", *options],
         cwd=tmp_path,

@@ -39,11 +39,10 @@ def compile_calculator(directory: Path) -> Any:
 def call(address: str, directory: Path) -> list[str]:
     """Call a server from the command line and from Python. Return both results."""
     module = import_module("calculator")
-    transport, _, host_and_port = address.partition("://")
     numbers = module.operands(5, 3)
-    arguments = (host_and_port, directory / "calculator.x", "CALC_V1.ADD", '{"a": 5, "b": 3}')
+    arguments = (address, directory / "calculator.x", "CALC_V1.ADD", '{"a": 5, "b": 3}')
     with module.CALC_V1Client(connect(address)) as client:
-        return [run_command("call", f"--{transport}", *arguments), str(client.ADD(numbers))]
+        return [run_command("call", *arguments), str(client.ADD(numbers))]
 
 
 def serve_in_threads(directory: Path) -> list[str]:
