@@ -94,6 +94,9 @@ _METHODS: dict[str, tuple[str, str, type[Any]]] = {
 }
 """The gRPC method, the path for JSON and the type of the response, by procedure of kv.x."""
 
+API_PROCEDURES = frozenset({*_METHODS, "KV_WATCH"})
+"""The procedures of kv.x that etcd's API also has."""
+
 
 class OpenWatch(NamedTuple):
     """A stream of etcd's API. `events` has its result once the stream has ended."""

@@ -23,7 +23,14 @@ from kvstore.client.admin import prove_cluster_key
 from kvstore.cluster_key import make_key
 from kvstore.service.accounts import hash_password
 from rpcgen_py.runtime.transport.client import connect
-from tests.kvstore.access.clients import TIMEOUT, Answer, ApiClient, OpenWatch, RpcClient
+from tests.kvstore.access.clients import (
+    API_PROCEDURES,
+    TIMEOUT,
+    Answer,
+    ApiClient,
+    OpenWatch,
+    RpcClient,
+)
 from tests.kvstore.access.model import (
     ACCOUNTS,
     HOSTS,
@@ -168,6 +175,8 @@ class AccessRun:
         namespace = random.choice(NAMESPACES) if caller.protocol == "rpc" else b""
         requests = RandomRequests(random, policy, caller, namespace, self._revision)
         request = requests.request()
+        while caller.protocol != "rpc" and request.procedure not in API_PROCEDURES:
+            request = requests.request()
         if request.procedure == "KV_WATCH" and caller.protocol == "json":
             caller = Caller("grpc", HOSTS[0], caller.account)
         answer = self._ask(caller, namespace, request, requests)
