@@ -84,6 +84,11 @@ def test_cluster_is_replaced_only_if_one_of_its_formats_changed(
     assert command.update_files(recorded, VERSIONS[-1]) == []
 
 
+def test_incomplete_cluster_is_replaced(recorded: Path) -> None:
+    shutil.rmtree(recorded / "cluster/node-2")
+    assert Path("cluster/node-2/member") in command.update_files(recorded, VERSIONS[-1])
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("recorded")
 def test_second_recording_changes_nothing(capsys: pytest.CaptureFixture[str]) -> None:
