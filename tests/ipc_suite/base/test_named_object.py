@@ -37,8 +37,8 @@ from ipc_suite import (
     RingSender,
     SystemVSegment,
     listen,
-    named_object,
 )
+from ipc_suite.base import named_object
 from ipc_suite.base.kernel_objects import SemaphoreSet, _Status, is_unused_key, unused_key
 from ipc_suite.base.named_object import (
     DIRECTORY,
