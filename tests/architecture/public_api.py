@@ -23,6 +23,8 @@ from sunrpc_calc._generated import calc
 
 _PAGE = (Path(__file__).parents[2] / "docs/api.md").read_text()
 MODULES = sorted(re.findall(r"^\| `([\w.]+)` \|", _PAGE, re.MULTILINE))
+INTERNAL_MODULES = {"rpcgen_py.cmdline", "rpcgen_py.lowlevel"}
+"""The modules that have `__all__`, but only for our own packages."""
 
 RETURNED_CLASSES = (
     *(CallFuture, TxnBranch, LockContext, FairLockContext),

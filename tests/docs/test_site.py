@@ -15,6 +15,7 @@ import pytest
 import ipc_suite
 import kvstore
 import rpcgen_py
+from tests.architecture.public_api import INTERNAL_MODULES
 from tests.docs.pages import PROJECT, python
 
 PAGES = [
@@ -49,6 +50,9 @@ def test_reference_has_every_public_name(site: Path, package: ModuleType) -> Non
     navigation = (site / "index.html").read_text()
     for module in (module for module in modules if hasattr(module, "__all__")):
         path = f"docs/api/{module.__name__}.html"
+        if module.__name__ in INTERNAL_MODULES:
+            assert not (site / path).exists()
+            continue
         assert f'href="{path}"' in navigation
         anchors = set(re.findall(r' id="(?:module-)?([\w.]+)"', (site / path).read_text()))
         anchors.update(other.__name__ for other in modules if hasattr(other, "__all__"))
