@@ -270,7 +270,8 @@ def _spelling(type_: ir.Type) -> str:  # noqa: PLR0911 (one result for each kind
     match type_:
         case ir.Integer(bits=bits, signed=signed):
             kind = "" if signed else "unsigned "
-            return kind + {32: "int", 64: "hyper"}.get(bits, f"int of {bits} bits")
+            name = {32: "int", 64: "hyper"}.get(bits, f"int of {bits} bits")
+            return kind + ("char" if type_.char else name)
         case ir.Float(bits=bits):
             return "float" if bits == 32 else "double"
         case ir.String(max_length=max_length):

@@ -370,3 +370,11 @@ def test_names_with_only_underscores(compile_text: CompileText) -> None:
     data = second.pack_args(3, (4, 5))
     assert second.unpack_args(data, 0, 12, MAX_LENGTH) == ((3, (4, 5)), 12)
     assert vars(module)["_Server"].procedure_methods == ((first, "_F"), (second, "_"))
+
+
+def test_char_and_int8_arguments_have_separate_codecs(compile_text: CompileText) -> None:
+    """Both have eight bits, but only `char` accepts text."""
+    module = compile_text("""
+        program P { version V { void NUMBER(int8_t) = 1; void LETTER(char) = 2; } = 1; } = 400;
+    """)
+    assert module.V.LETTER.pack_args("a") == b"\0\0\0a"
