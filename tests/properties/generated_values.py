@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.codegen.module_context import ModuleNames, arm_suffix
+from rpcgen_py.compiler.codegen.module_context import ModuleNames
 from rpcgen_py.runtime.xdr.interpreter.types import (
     Encodable,
     Walk,
@@ -176,7 +176,7 @@ class GeneratedValues:
 
     def _arm_class(self, union: ir.Union, arm: ir.Arm) -> Any:
         module = self._module_names[id(union)]
-        name = self.names[module].arms[union.name, arm_suffix(arm)]
+        name = self.names[module].arms[union.name, arm.cases]
         return getattr(self._modules[module], name)
 
     def _fields(self, struct: ir.Struct) -> dict[str, str]:

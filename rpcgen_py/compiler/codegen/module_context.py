@@ -137,7 +137,7 @@ def _member_names(members: Iterable[ir.EnumMember]) -> dict[str | int, str]:
     return names
 
 
-def arm_suffix(arm: ir.Arm) -> str:
+def _arm_suffix(arm: ir.Arm) -> str:
     """Return the suffix of an arm's class name: `KV_OK`, `0`, `default`."""
     if not arm.cases:
         return "default"
@@ -156,7 +156,7 @@ class ModuleNames:
         self.constants: dict[str, str] = {}
         self.programs: dict[str, str] = {}
         self.versions: dict[tuple[str, str], str] = {}
-        self.arms: dict[tuple[str, str], str] = {}
+        self.arms: dict[tuple[str, tuple[ir.Case, ...]], str] = {}
         self.stubs: dict[tuple[str, str, str], str] = {}
         self._members: dict[str, dict[str | int, str]] = {}
         self._fields: dict[str, dict[str, str]] = {}
@@ -173,9 +173,8 @@ class ModuleNames:
         for definition in definitions:
             if isinstance(definition, ir.Union):
                 for arm in definition.all_arms:
-                    suffix = arm_suffix(arm)
-                    name = self.scope.allocate(_unmangle(f"{definition.name}_{suffix}"))
-                    self.arms[definition.name, suffix] = name
+                    name = self.scope.allocate(_unmangle(f"{definition.name}_{_arm_suffix(arm)}"))
+                    self.arms[definition.name, arm.cases] = name
         for program, version in self.versions:
             for kind in unit.stubs:
                 self.stubs[program, version, kind] = self.scope.allocate(_unmangle(version) + kind)
@@ -251,7 +250,7 @@ class ModuleContext:
         self._imports: dict[str, str] = {}
         self._constants: dict[str, str] = {}
         self._aliases: dict[str, str] = {}
-        self._private_names: dict[str, str] = {}
+        self._private_names: dict[tuple[str, str], str] = {}
         self.used_names: set[str] = set()
         self.called_codecs: set[str] = set()
         self._importers = self._find_importers()
@@ -365,14 +364,15 @@ class ModuleContext:
 
     def arm_class(self, union: ir.Union, arm: ir.Arm) -> str:
         """Return the name of the class for an arm of one of this module's unions."""
-        return self.names.arms[union.name, arm_suffix(arm)]
+        return self.names.arms[union.name, arm.cases]
 
     def private_name(self, prefix: str, definition: Composite, suffix: str = "") -> str:
         """Return the name of a private function that belongs to a type."""
-        base_name = f"{prefix}_{self.names.types[definition.name]}{suffix}"
-        if base_name not in self._private_names:
-            self._private_names[base_name] = self.names.scope.allocate(base_name)
-        return self._private_names[base_name]
+        # Keyed by the parts, because a list of `job` and the type `job_list` join to the same name.
+        parts = f"{prefix}_{self.names.types[definition.name]}", suffix
+        if parts not in self._private_names:
+            self._private_names[parts] = self.names.scope.allocate("".join(parts))
+        return self._private_names[parts]
 
     # ------------------------------------------------------------------ module constants
 

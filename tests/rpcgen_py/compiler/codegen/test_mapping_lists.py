@@ -258,3 +258,14 @@ def test_enums_in_long_list_are_converted(compile_text: CompileText) -> None:
     first = linked_list([module.paint(module.color.RED)] * 20)
     decoded = module.paint.from_xdr(first.to_xdr())
     assert [type(node.value) for node in nodes(decoded)] == [module.color] * 20
+
+
+def test_list_and_type_named_after_it_have_separate_codecs(compile_text: CompileText) -> None:
+    """The private codecs of both `job *` and `job_list` would be named `_read_job_list`."""
+    module = compile_text("""
+        struct job_list { int count; job *first; };
+        struct job { job_list children; job *next; };
+    """)
+    value = module.job_list(1, module.job(module.job_list(0, None)))
+    assert value.to_xdr() == b"\0\0\0\1" * 2 + bytes(12)
+    assert module.job_list.from_xdr(value.to_xdr()) == value

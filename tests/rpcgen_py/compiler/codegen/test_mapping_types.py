@@ -485,3 +485,14 @@ def test_type_named_eoferror_keeps_truncation_errors(compile_text: CompileText) 
     module = compile_text("struct EOFError { int a; }; struct s { int v<>; };")
     with pytest.raises(IncompleteDataError):
         module.s.from_xdr(b"\0\0\0\2")
+
+
+def test_arms_with_similar_cases_have_separate_classes(compile_text: CompileText) -> None:
+    module = compile_text("""
+        const minus1 = 5;
+        union step switch (int kind) { case -1: int back; case minus1: int ahead; };
+    """)
+    for value, kind in (module.step_minus1(back=7), -1), (module.step_minus1_(ahead=7), 5):
+        data = kind.to_bytes(4, signed=True) + b"\0\0\0\7"
+        assert module.pack_step(value) == data
+        assert module.unpack_step(data, 0, 8) == (value, 8)
