@@ -196,6 +196,10 @@ def test_live_configuration_outlasts_its_node(
 
 
 WEB_WORKER = """
+import warnings
+
+# The tests turn warnings into errors, and since Python 3.15 `fork` raises this one.
+warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)
 if os.fork():  # as gunicorn --preload does
     os.wait()
 while True:
