@@ -24,6 +24,7 @@ from ipc_suite.locks.mutex import (
     held_locks,
 )
 from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
+from rpcgen_py.guards.options import check_flag
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,6 +56,7 @@ class ReadWriteLock(PickledByName):
     def __init__(
         self, name: str, *, mode: int = 0o600, owner: int | None = None, persistent: bool = False
     ) -> None:
+        check_flag("persistent", persistent)
         with NamedObject.opening("rwlock", name, QUEUE_SIZE + 1, mode=mode, owner=owner) as shared:
             self._death_flag = death_flag = shared.memory[QUEUE_SIZE:]
 
@@ -170,6 +172,7 @@ class FairSemaphore(PickledByName):
         owner: int | None = None,
         persistent: bool = False,
     ) -> None:
+        check_flag("persistent", persistent)
         if size is not None and size < 1:
             raise ValueError(f"size {size}: use at least 1")
         length = None if size is None else QUEUE_SIZE + size * LOCK_SIZE
