@@ -10,6 +10,7 @@ import re
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -79,6 +80,24 @@ def kill(process: Process, store: kvstore.Store, item: kvstore.Item | None) -> N
     process.wait()
     assert item is not None
     store.lease_revoke(item.lease)
+
+
+def test_configuration_file_follows_its_key(tmp_path: Path) -> None:
+    file, node = tmp_path / "web/web.conf", Kvd(tmp_path / "node")
+    file.parent.mkdir()
+    program = recipe("### Configuration file").replace("/etc/web", str(file.parent))
+    program = program.replace("localhost:9001", node.server).replace("systemctl", "echo")
+    with started(FORKED_PYTHON, "-c", program) as process:
+        for value in "first", "second", "":  # the node is down at the start, and in between
+            with node:
+                node.ctl("put", "config/web", value)
+                assert first_line(process.stdout) == "reload web"
+                node.ctl("put", "config/website", "another key")
+                node.ctl("del", "config/web")
+            assert (file.read_text(), file.stat().st_mode & 0o777) == (value, 0o600)
+        with Kvd(tmp_path / "wiped", port=node.port):
+            assert "WrongClusterError" in process.communicate(timeout=TIMEOUT)[1]
+    assert list(file.parent.iterdir()) == [file]
 
 
 def test_work_queue_loses_no_job(store: kvstore.Store, start: Start) -> None:
