@@ -20,7 +20,12 @@ from tests.support.environment.network_namespaces import command, run_in_process
 
 @pytest.mark.slow_repetitions
 @pytest.mark.parametrize(
-    ("setup", "mode"), [("umask 0", 0o600), ("umask 77; export KVD_SOCKET_MODE=660", 0o660)]
+    ("setup", "mode"),
+    [
+        ("umask 0", 0o600),
+        ("umask 77; export KVD_SOCKET_MODE=660", 0o660),
+        ("export KVD_SOCKET_MODE=620", 0o620),
+    ],
 )
 def test_mode_does_not_depend_on_umask(tmp_path: Path, setup: str, mode: int) -> None:
     node = Kvd(tmp_path / "data", "--listen=localhost", f"--listen=unix://{tmp_path}/socket")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rpcgen_py import broadcast
+from rpcgen_py import AUTH_NONE, AUTH_SYS, broadcast
 from rpcgen_py.errors import XdrError
 from rpcgen_py.runtime.auth.flavor import AuthSys
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentError, ReplyTimeout
@@ -55,6 +55,8 @@ def test_server_sees_credentials(connect: Connecting, listen_address: str) -> No
         identity.machine_name,
     )
     assert credentials == (1, 7, 8, (9, 10), "here")
+    assert anonymous.flavor is AUTH_NONE
+    assert identity.flavor is AUTH_SYS
     assert identity.peer.transport == listen_address.partition(":")[0]
 
 

@@ -17,6 +17,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import rpcgen_py
 from rpcgen_py.cli.main import main
 from rpcgen_py.runtime._generated.auth_dh import (
     authdh_cred_ADN_NICKNAME,
@@ -333,6 +334,7 @@ def accept(server: DhServer, message: bytes, caller: str = ALICE) -> bytes:
     """Accept a call; return the body of the reply's verifier. Raises AuthError."""
     accepted = server.accept(message, PEER)
     assert accepted.identity.principal == caller
+    assert accepted.identity.flavor is rpcgen_py.AUTH_DH
     packed = accepted.seal(reply_data=b"")
     return unpack_opaque_auth(packed, 0, len(packed))[0].body
 
