@@ -10,6 +10,10 @@ from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import Mock
+
+import pytest
+from prometheus_client import CollectorRegistry
 
 import ipc_suite
 import kvstore
@@ -17,9 +21,11 @@ import rpcgen_py
 from ipc_suite.base.lock_context import FairLockContext, LockContext
 from ipc_suite.channels.interface import MessageChannel, MessageClient, MessageServer
 from kvstore.client.changes import TxnBranch
+from kvstore.testing import start_node
 from rpcgen_py.runtime.transport.connection import CallFuture
 from rpcgen_py.testing import connect_to
 from sunrpc_calc._generated import calc
+from tests.support.environment.ipc_packages import needs_sysv_ipc
 
 _PAGE = (Path(__file__).parents[2] / "docs/api.md").read_text()
 MODULES = sorted(re.findall(r"^\| `([\w.]+)` \|", _PAGE, re.MULTILINE))
@@ -76,6 +82,18 @@ def functions() -> Iterator[Function]:
                 yield Function(f"{name}.{method}", cls, method)
 
 
+def has_reason(name: str, reasons: dict[str, str]) -> bool:
+    return any(re.fullmatch(pattern, name) for pattern in reasons)
+
+
+def assert_reasons_are_needed(reasons: dict[str, str], names: Any) -> None:
+    assert not [p for p in reasons if not any(re.fullmatch(p, name) for name in names)]
+
+
+def marks(name: str) -> list[pytest.MarkDecorator]:
+    return [needs_sysv_ipc] if name.startswith("SystemVSegment") else []
+
+
 async def result_of(value: Any) -> Any:
     """Return a value, after awaiting it if it is a coroutine."""
     return await value if inspect.iscoroutine(value) else value
@@ -93,7 +111,7 @@ class Examples:
         """Return the arguments that a function needs."""
         values = {
             "address": "tcp://127.0.0.1:0",
-            "channel": None,
+            "channel": Mock(),
             "command": ["true"],
             "file": "calc.x",
             "function": lambda *_: "v",
@@ -126,6 +144,10 @@ class Examples:
                 arguments["value"] = "v"
             case "range" | "count":
                 arguments["prefix"] = "k"
+            case "CommandPipe":
+                arguments["command"] = "true"
+            case "PrometheusMetrics":
+                arguments["registry"] = CollectorRegistry()
             case "RecordFile":
                 arguments["records"] = 10
             case "FairSemaphore" | "MappedDatabase" | "SystemVSegment":
@@ -149,7 +171,7 @@ class Examples:
     async def instance(self, name: str) -> Any:
         """Return an object of a class, which is closed after the test."""
         if CLASSES[name].__module__.startswith("kvstore"):
-            return self._store_object(name)
+            return await self._store_object(name)
         makers: dict[str, Callable[[], Any]] = {
             "AsyncConnection": lambda: rpcgen_py.connect_async("udp://127.0.0.1:1").__aenter__(),
             "Connection": lambda: rpcgen_py.connect("udp://127.0.0.1:1"),
@@ -158,22 +180,40 @@ class Examples:
         }
         if name.startswith(("Registration", "Kerberos")):  # constructors need rpcbind or gssapi
             return object.__new__(CLASSES[name])
-        if name == "MessageChannel":
-            await self.instance("MessageServer")
-            instance = ipc_suite.connect("unix", self._name)
-        elif name in makers:
-            instance = await result_of(makers[name]())
-        else:
-            constructor = Function(name, CLASSES[name])
-            instance = (await self.callable(constructor))(**self.arguments(constructor))
+        if CLASSES[name] in RETURNED_CLASSES and name not in makers:
+            return await self._returned_object(name)
+        if name in makers:
+            return self.closing(await result_of(makers[name]()))
+        constructor = Function(name, CLASSES[name])
+        return self.closing((await self.callable(constructor))(**self.arguments(constructor)))
+
+    def closing(self, instance: Any) -> Any:
+        """Return an object, and close it after the test."""
         close = getattr(instance, "close", getattr(instance, "stop", lambda: None))
         self._stack.push_async_callback(lambda: result_of(close()))
         return instance
 
-    def _store_object(self, name: str) -> Any:
+    async def _returned_object(self, name: str) -> Any:
+        if name == "CallFuture":
+            return (await self.instance("Connection")).submit(calc.CALC_V1.ADD, calc.operands(5, 3))
+        if name == "LockContext":
+            return (await self.instance("RecordFile")).locked("k")
+        if name == "FairLockContext":
+            return (await self.instance("ReadWriteLock")).read_lock()
+        server = await self.instance("MessageServer")
+        channel = self.closing(ipc_suite.connect("unix", self._name))
+        channel.send(b"m")
+        client, _ = server.receive(60)
+        return {"MessageChannel": channel, "MessageClient": client}[name]
+
+    async def _store_object(self, name: str) -> Any:
         connect: Any = kvstore.connect_async if name.startswith("Async") else kvstore.connect
-        store = connect("127.0.0.1:1", timeout=0.01, local_cache="Cached" in name)
-        self._stack.push_async_callback(lambda: result_of(store.close()))
+        if name.endswith("HeldLock"):
+            store = self.closing(connect(self._stack.enter_context(start_node()), timeout=60))
+            held = await result_of(store.lock("l", ttl=60).acquire())
+            self._stack.push_async_callback(lambda: result_of(held.release()))
+            return held
+        store = self.closing(connect("127.0.0.1:1", timeout=0.01, local_cache="Cached" in name))
         makers: dict[str, Callable[[], Any]] = {
             "Election": lambda: store.election("e"),
             "Lease": lambda: store.lease(5),
