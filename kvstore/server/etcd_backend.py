@@ -39,7 +39,7 @@ class EtcdBackend:
     """The etcd-backed engine. Implements `Backend`."""
 
     def __init__(self, options: KvdOptions, etcd: EtcdOptions, output: StatusOutput) -> None:
-        load_certificates(options)  # fail early if the files are unusable
+        self.tls_contexts = load_certificates(options)  # fail early if the files are unusable
         self.config = options.config
         self.key = load_cluster_key(options.cluster_key_file, output)
         self._etcd = etcd

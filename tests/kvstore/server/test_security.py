@@ -224,6 +224,23 @@ def test_certificate_expiration_is_reported(tmp_path: Path, certificates: TlsOpt
         assert b"expires" not in node.ctl("health")
 
 
+def test_reported_certificate_is_in_use_on_idle_ports(
+    tmp_path: Path, certificates: TlsOptions, untrusted_authority: Authority
+) -> None:
+    """No TLS client connects between a good renewal and a bad one."""
+    (port,), address = free_ports(1), f"unix://@{secrets.token_hex(8)}"
+    listeners = (f"--listen={address}", "--listen=localhost", f"--http-port={port}")
+    with Kvd(tmp_path / "node", *tls_flags(certificates), *listeners) as node:
+        for name in ("ca", "key", "cert"):
+            shutil.copy(getattr(untrusted_authority.server, name), getattr(certificates, name))
+        assert b"keeps its old" not in kvctl("health", "--timeout=60", server=address).stdout
+        Path(certificates.key).write_text("damaged")
+        node.tls = untrusted_authority.client
+        assert b"keeps its old certificate" in node.ctl("health")
+        assert "kvd_requests_total" in fetch_metrics(port, node.tls)
+        assert "continuing with the previous certificates" in node.stop()
+
+
 def test_tls_is_enabled_without_downtime(tmp_path: Path, certificates: TlsOptions) -> None:
     cluster = Cluster(tmp_path)
     before = {node: node.options for node in cluster.nodes.values()}
