@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from hypothesis import settings
@@ -22,6 +25,7 @@ from rpcgen_py.runtime.rpcbind.portmapper import (
     Portmapper,
     Registry,
     RegistryEntry,
+    process_start_time,
 )
 from rpcgen_py.runtime.transport.client import connect
 from rpcgen_py.runtime.wire.address import Address, parse_address
@@ -217,3 +221,16 @@ def test_failed_listen_closes_all_sockets(addresses: list[Address], tmp_path: Pa
         with pytest.raises(OSError, match="Address already in use"):
             portmapper.listen(addresses[1])
     assert not free_path.exists()
+
+
+@pytest.mark.parametrize("number", [errno.ENOENT, errno.EACCES, errno.EMFILE])
+def test_entry_stays_while_its_process_cannot_be_examined(number: int) -> None:
+    def create_entry(pid: int) -> RegistryEntry:
+        return RegistryEntry(1, 1, "tcp", "", pid=pid, start_time=process_start_time(pid))
+
+    earlier_entry = create_entry(os.getpid())
+    with patch.object(Path, "read_text", side_effect=OSError(number, "")):
+        later_entry = create_entry(os.getpid())
+        assert earlier_entry.is_alive()
+        assert not create_entry(1 << 22).is_alive()  # above any pid
+    assert later_entry.is_alive()
