@@ -16,6 +16,7 @@ from kvstore.storage.directory import read_expected_log
 from kvstore.storage.errors import CorruptionError
 from kvstore.storage.vfs import OsVfs
 from rpcgen_py.errors import RpcError
+from rpcgen_py.guards.probes import exists
 from rpcgen_py.lowlevel import format_universal_address, local_rpcbind, probe, remove_stale_entry
 
 if TYPE_CHECKING:
@@ -26,9 +27,9 @@ if TYPE_CHECKING:
 
 def clean_up_after(nodes: Iterable[LocalNode]) -> None:
     """Remove the pid files of nodes that have ended, and whatever else these nodes have left."""
-    ended = [node for node in nodes if node.pid_file.exists() and node.pid() is None]
+    ended = [node for node in nodes if exists(node.pid_file) and node.pid() is None]
     # Once the cluster has given way to another one, an entry with its port may be the other's.
-    if ended and not ended[0].directory.with_name(NO_RPCBIND_MARKER).exists():
+    if ended and not exists(ended[0].directory.with_name(NO_RPCBIND_MARKER)):
         _remove_entries(ended)
     for node in ended:
         with suppress(OSError, CorruptionError):  # its data is gone or damaged

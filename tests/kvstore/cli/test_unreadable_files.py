@@ -1,0 +1,90 @@
+"""A file that cannot be examined is reported, and never taken for a missing one."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore.cli.main import PROGRAM
+from kvstore.local_cluster.directory import ClusterDirectory
+from kvstore.server.data_dir import open_directory
+from kvstore.server.options import parse
+from kvstore.storage.directory import IDENTITY
+from tests.kvstore.cluster import KEY_FILE, Kvd, run
+from tests.support.environment.network_namespaces import command, run_in_process
+from tests.support.environment.ports import free_ports
+
+
+@contextmanager
+def failing_stat(file: Path) -> Iterator[None]:
+    """Let stat(2) fail for one file, and let `pathlib` hide that, as it does since Python 3.14."""
+    real_stat, real_path = os.stat, file.absolute()
+
+    def stat(path: Any, **options: Any) -> os.stat_result:
+        if isinstance(path, str | Path) and Path(path).absolute() == real_path:
+            raise OSError(errno.EIO, os.strerror(errno.EIO), str(path))
+        return real_stat(path, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "stat", stat)
+        patch.setattr(Path, "exists", os.path.exists)
+        patch.setattr(Path, "is_file", os.path.isfile)
+        patch.setattr(Path, "is_dir", os.path.isdir)
+        yield
+
+
+def read_files() -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("snapshot save notes", "notes"),
+        ("export --output=notes", "notes"),
+        ("snapshot restore backup --dir=old --members=2@localhost:1", "old/cluster.json"),
+        ("repair backup --dir=new --yes", "backup"),
+        ("cluster wipe --yes --dir=old", "old/cluster.json"),
+        ("cluster wipe --yes --dir=old", "old/node-1/data"),
+        ("cluster wipe --yes --dir=old", f"old/node-1/{IDENTITY}"),
+        ("cluster start --no-rpcbind --timeout=1ms --dir=old", "old/cluster.json"),
+        ("cluster start --no-rpcbind --timeout=1ms --dir=old", "old/tls"),
+        ("cluster start --no-rpcbind --timeout=1ms --dir=old", f"old/node-1/{IDENTITY}"),
+    ],
+)
+def test_command_names_the_file_and_changes_nothing(
+    kvd: Kvd, line: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    options = f"--server={kvd.server}", f"--cluster-key-file={KEY_FILE}", "--timeout=60"
+    assert run_in_process(PROGRAM.run, *options, "snapshot", "save", "backup").returncode == 0
+    Path("notes").write_text("precious")
+    with (directory := ClusterDirectory(Path("old"))).locked(print):
+        directory.create(free_ports(1))
+    files = read_files()
+    with failing_stat(Path(name)):
+        result = run_in_process(PROGRAM.run, *options, *line.split())
+    assert result.returncode != 0
+    assert f"{name}: {os.strerror(errno.EIO)}" in result.stderr
+    assert read_files() == files
+
+
+@pytest.mark.parametrize("name", [".", f"node-1/{IDENTITY}"])
+def test_node_does_not_start_empty(tmp_path: Path, name: str) -> None:
+    (tmp_path / "node-1").mkdir()
+    config = parse([f"--data-dir={tmp_path}"]).config
+    with failing_stat(tmp_path / name), pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        open_directory(config).lock.close()
+
+
+def test_check_tells_missing_key_from_unreachable_one(tmp_path: Path) -> None:
+    words = command("kvd"), "--check", f"--cluster-key-file={tmp_path}/directory/key"
+    assert run(*words).returncode == 0
+    (tmp_path / "directory").symlink_to("directory")
+    assert f"the cluster key {tmp_path}/directory/key: Too many levels" in run(*words).stderr
