@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import os
 import re
-from argparse import SUPPRESS, Namespace
+from argparse import SUPPRESS, ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvstore.config import KVD_PREFIX
-from rpcgen_py.cmdline import OneLineErrorParser, did_you_mean
+from rpcgen_py.cmdline import OneLineErrorParser, did_you_mean, flag
 
 if TYPE_CHECKING:
     from argparse import Action
     from collections.abc import Mapping, Sequence
-
-_BOOLEANS: Final = {"true": "true", "1": "true", "false": "false", "0": "false"}
 
 _OPTION: Final = re.compile(r"(--[a-z-]+)(?:/--[a-z-]+)?")
 """An option in an error message. `argparse` adds its second name after a slash."""
@@ -88,9 +86,10 @@ class EnvironmentParser(OneLineErrorParser):
                 self.error(f"{name} is empty; give it a value, or unset it")
             return []
         if action.nargs == 0:
-            if value.lower() not in _BOOLEANS:
-                self.error(f"{name}={value}: use true or false")
-            return [_BOOLEANS[value.lower()]]
+            try:
+                return ["true" if flag(name, value) else "false"]
+            except ArgumentTypeError as error:
+                self.error(str(error))
         return [word.strip() for word in value.split(",")] if action.dest == "listen" else [value]
 
     def _hint(self, name: str, options: Mapping[str, Action]) -> str:
