@@ -230,6 +230,8 @@ def check_value(compiled: CompiledUnit, type_: ir.Ref, plain: Any) -> bytes:
         assert "nan" in repr(value) or (value, hash(value)) == (decoded, hash(decoded))
         struct = cast("GeneratedValue", value)  # every generated struct is one
         json_value = loads(dumps(to_dict(struct)))
+        if isinstance(unit.lookup(type_), ir.Struct | ir.Union):
+            assert dumps(to_dict(struct)) == dumps(to_json(unit, type_, plain))
         assert from_dict(type(struct), json_value).to_xdr() == struct.to_xdr()
     text = dumps(to_json(unit, type_, plain))
     assert encode(unit, type_, from_json(unit, type_, loads(text))) == data

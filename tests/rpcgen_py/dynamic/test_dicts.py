@@ -51,7 +51,7 @@ def test_values_are_converted_to_dicts_and_back(module: ModuleType) -> None:
     assert to_dict(chain) == {"id": 1, "next": [{"id": 2}]}
     assert from_dict(module.item, to_dict(chain)) == chain
     only = {"kind": 1, "data": {"base64": "/w=="}}
-    expected = {"results": result_dicts, "from_": only, "name": "lab"}
+    expected = {"results": result_dicts, "from": only, "name": "lab"}
     for value, dict_ in zip(
         [*results, report, module.only_1(b"\xff")], [*result_dicts, expected, only], strict=True
     ):
@@ -81,3 +81,18 @@ def test_cost_does_not_grow_with_the_interface(compile_text: CompileText) -> Non
         return count_lines(lambda: from_dict(type(value), to_dict(value)))
 
     assert cost(100) < 2 * cost(1)
+
+
+def test_keys_are_the_names_in_the_x_file(compile_text: CompileText) -> None:
+    module = compile_text("""
+        union pick switch (int class) { case 1: int bytes; case 2: int class; };
+        struct move { int from; int from_; int to_; pick __picks<>; move *in; };
+    """)
+    value = module.move(1, 2, 3, [module.pick_1(4), module.pick_2(5)])
+    picks = [{"class": 1, "bytes": 4}, {"class": 2, "class_": 5}]
+    expected = {"from": 1, "from_": 2, "to_": 3, "__picks": picks, "in": []}
+    assert to_dict(value) == expected
+    assert from_dict(module.move, expected) == value
+    with pytest.raises(XdrError) as raised:
+        module.move(1, 2, 3, [module.pick_2(5)], module.move(1 << 40, 2, 3, [])).to_xdr()
+    assert raised.value.path == ("in", 0, "from")
