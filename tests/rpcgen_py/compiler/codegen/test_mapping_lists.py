@@ -269,3 +269,15 @@ def test_list_and_type_named_after_it_have_separate_codecs(compile_text: Compile
     value = module.job_list(1, module.job(module.job_list(0, None)))
     assert value.to_xdr() == b"\0\0\0\1" * 2 + bytes(12)
     assert module.job_list.from_xdr(value.to_xdr()) == value
+
+
+def test_list_of_single_words_is_encoded_by_their_type(compile_text: CompileText) -> None:
+    module = compile_text("""
+        enum right { READ = 1, WRITE = 2 };
+        struct rights { right one; rights *next; };
+        struct id { int number; };
+        struct ids { id one; ids *next; };
+    """)
+    assert module.rights(2).to_xdr() == module.ids(module.id(2)).to_xdr() == b"\0\0\0\2\0\0\0\0"
+    with pytest.raises(XdrError, match="3 is not a value of enum right"):
+        module.rights(3).to_xdr()
