@@ -8,6 +8,7 @@ for one character, such as cp932, and stateful ones, such as ISO-2022-JP.
 from __future__ import annotations
 
 import codecs
+import re
 from dataclasses import replace
 from itertools import product
 
@@ -19,12 +20,15 @@ _ADVICE = "use str for UTF-8, an encoding such as latin-1, or bytes"
 def with_string_type(unit: ir.Unit, strings: str) -> ir.Unit:
     """Return the unit with strings that are `str` (UTF-8), `bytes`, or text in another encoding.
 
+    Escaped bytes in constants are decoded, so that they are sent as the same bytes.
     Raises ValueError for an encoding that does not exist, or that loses bytes.
     """
     if strings != "bytes":
         strings = _check_encoding(strings)
-    if strings == "utf-8":
-        return unit
+
+    def decode(escaped: re.Match[str]) -> str:
+        data = escaped[0].encode("ascii", "surrogateescape")
+        return data.decode("utf-8" if strings == "bytes" else strings, "surrogateescape")
 
     def convert(type_: ir.Type) -> ir.Type:
         if isinstance(type_, ir.String):
@@ -36,12 +40,13 @@ def with_string_type(unit: ir.Unit, strings: str) -> ir.Unit:
             return replace(type_, encoding=strings)
         return type_
 
-    index = {
-        (module, name): definition
-        if unit.modules[module].is_prebuilt
-        else ir.map_types(definition, convert)
-        for (module, name), definition in unit.index.items()
-    }
+    index = dict(unit.index)
+    for (module, name), definition in unit.index.items():
+        if isinstance(definition, ir.Const) and isinstance(definition.value, str):
+            text = re.sub("[\udc80-\udcff]+", decode, definition.value)
+            index[module, name] = replace(definition, value=text)
+        elif strings != "utf-8" and not unit.modules[module].is_prebuilt:
+            index[module, name] = ir.map_types(definition, convert)
     modules = {
         name: replace(
             module,

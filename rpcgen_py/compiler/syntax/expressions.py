@@ -153,7 +153,10 @@ def _parse_number(token: Token) -> ast.Number:
 
 
 def unescape(token: Token) -> str:
-    """Return the text of a string or character constant, with its escape sequences decoded."""
+    """Return the text of a string or character constant, with its escape sequences decoded.
+
+    An escaped byte beyond ASCII becomes a surrogate, as in `os.fsdecode`.
+    """
 
     def replace(match: re.Match[str]) -> str:
         code = match[1]
@@ -161,7 +164,8 @@ def unescape(token: Token) -> str:
             raise ParseError(token.position, "expected a C escape sequence after '\\'")
         if code in _ESCAPES:
             return _ESCAPES[code]
-        return chr(int(code[1:], 16) if code[0] == "x" else int(code, 8))
+        byte = int(code[1:], 16) if code[0] == "x" else int(code, 8) & 0xFF  # as gcc truncates it
+        return bytes([byte]).decode("ascii", "surrogateescape")
 
     return _ESCAPE.sub(replace, token.text)
 
@@ -170,7 +174,7 @@ def _parse_character(token: Token) -> int:
     text = unescape(token)
     if len(text) != 1:
         raise ParseError(token.position, "expected one character between the quotes")
-    return ord(text)
+    return ord(text) - 0xDC00 if "\udc80" <= text <= "\udcff" else ord(text)  # see `unescape`
 
 
 def parse_constant(tokens: Sequence[Token]) -> ast.Expression | str | None:

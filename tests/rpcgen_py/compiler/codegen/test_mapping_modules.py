@@ -276,3 +276,32 @@ def test_every_documented_row_has_a_test() -> None:
         for row in node.args
     }
     assert set(documented_rows()) == rows
+
+
+def test_included_file_can_begin_with_an_underscore(tmp_path: Path) -> None:
+    directory = new_package(tmp_path)
+    sources = {"_base.x": "struct p { int x; };", "a.x": '#include "_base.x"\nstruct s { p at; };'}
+    write_package(directory, sources)
+    with import_modules(directory, ["a"]) as (module,):
+        assert module.s.from_xdr(bytes(4)).to_xdr() == bytes(4)
+
+
+@pytest.mark.parametrize("comment", ["type: 0 for a file", "type: ignore", "mypy: strict"])
+def test_comment_is_no_directive(tmp_path: Path, comment: str) -> None:
+    (path,) = write_package(tmp_path, {"a.x": f"struct s {{\nint a;\nint b; /* {comment} */\n}};"})
+    assert f"# {comment.replace(':', ' :')}" in path.read_text()
+    ast.parse(path.read_text(), type_comments=True)
+
+
+@pytest.mark.parametrize("strings", ["str", "latin-1"])
+def test_escapes_in_a_constant_are_bytes(tmp_path: Path, strings: str) -> None:
+    directory = new_package(tmp_path)
+    source = (
+        r"""const A = "a\303\251\xff"; const B = '\351'; const C = "\x41"; typedef string t<>;"""
+    )
+    write_package(directory, {"a.x": source}, strings=strings)
+    with import_modules(directory, ["a"]) as (module,):
+        data = b"\0\0\0\4a\303\251\xff"
+        assert module.pack_t(module.A) == data
+        assert module.unpack_t(data, 0, 8) == (module.A, 8)
+        assert (module.B, module.C) == (0o351, "A")
