@@ -378,3 +378,22 @@ def test_char_and_int8_arguments_have_separate_codecs(compile_text: CompileText)
         program P { version V { void NUMBER(int8_t) = 1; void LETTER(char) = 2; } = 1; } = 400;
     """)
     assert module.V.LETTER.pack_args("a") == b"\0\0\0a"
+
+
+@pytest.mark.parametrize(
+    "methods",
+    [
+        {"del": "del_", "close": "close_", "__wipe": "_wipe"},
+        {"get": "get", "get_": "get_"},
+        {"del": "del__", "del_": "del_"},
+    ],
+)
+def test_procedure_equals_only_its_own_method(
+    compile_text: CompileText, methods: dict[str, str]
+) -> None:
+    lines = "".join(f"int {name}(int) = {number};" for number, name in enumerate(methods, 1))
+    module = compile_text(f"program P {{ version V {{ {lines} }} = 1; }} = 0x20000001;")
+    procedures = module.V.with_program(7).procedures
+    for name, method in methods.items():
+        for key in (name, method, getattr(module.VServer, method)):
+            assert [procedure.name for procedure in procedures if procedure == key] == [name]
