@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Literal
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class Diagnostic:
     message: str
     source_line: str = ""
     severity: Literal["error", "warning"] = "error"
-    cause: OSError | None = None
+    cause: OSError | None = field(default=None, compare=False)
 
     def __str__(self) -> str:
         kind = "warning: " if self.severity == "warning" else ""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING
 
 from rpcgen_py.compiler.syntax.c_headers import END_MARK, USE_MARK
@@ -61,8 +60,7 @@ class CCode:
             if (owner := self._pending.pop(percent, None)) is None:
                 continue
             if (match := PERCENT_INCLUDE.match(percent.lines[0])) is None:
-                words = re.split(r"(\w+)", "\n".join(percent.lines))
-                yield "".join(module.macros.get(word, word) for word in words)
+                yield module.expand(percent)
                 continue
             included = self._find_module(owner, match[2])
             if included and included is not owner:

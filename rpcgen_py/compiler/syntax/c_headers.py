@@ -34,6 +34,7 @@ from rpcgen_py.compiler.syntax.preprocessor import SILENT_DIRECTIVES, Preprocess
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from io import StringIO
 
     from rpcgen_py.compiler.source import RawToken
     from rpcgen_py.compiler.syntax.preprocessor import Sources
@@ -88,6 +89,7 @@ class CDefinitions:
     an undecided `#if`. `uncertain` names the macros that do. `redefined` names those that may not
     have the same definition in all the code that rpcgen writes. They have no value. `late`
     names the macros that may replace a constant of the `.x` file, as they follow a definition.
+    `positions` says where the headers define each name.
     """
 
     values: Mapping[str, int | None]
@@ -97,6 +99,7 @@ class CDefinitions:
     redefined: frozenset[str]
     late: frozenset[str]
     missing_headers: Sequence[str]
+    positions: Mapping[str, Position]
 
     def type_of(self, name: str) -> str | None:
         """Return the C type that a macro or a simple typedef stands for."""
@@ -119,8 +122,7 @@ class CHeaders:
     def find(self, header: str, source_dir: Path) -> Path | None:
         """Return the path of a header in `source_dir` or in a -I directory, or None."""
         paths = (directory / header for directory in (source_dir, *self._include_dirs))
-        # Path.is_file raises OSError for some names.
-        return next((path for path in paths if os.path.isfile(path)), None)  # noqa: PTH113
+        return next(filter(self._sources.has, paths), None)
 
     def read(self, code: str, other_macros: Iterable[str]) -> CDefinitions:
         """Preprocess C code. `other_macros` may be defined before any of its lines."""
@@ -141,8 +143,11 @@ class CHeaders:
         values = members | values | dict.fromkeys(redefined)
         macros = {name: text for name, text in macros.items() if name not in redefined}
         late = frozenset(run.late_macros)
+        positions = {token.text: token.position for token in reversed(headers.tokens)}
+        positions |= {define.name: define.position for define in headers.defines}
+        positions = {name: at for name, at in positions.items() if at.source is not source}
         return CDefinitions(
-            values, macros, certain_code, uncertain, redefined, late, run.missing_headers
+            values, macros, certain_code, uncertain, redefined, late, run.missing_headers, positions
         )
 
 
@@ -179,7 +184,7 @@ class _HeaderRun(PreprocessorRun):
         self._system_dirs = [
             path.absolute()
             for path in include_dirs
-            if os.path.isfile(path / "features.h") and os.path.isdir(path / "netinet")  # noqa: PTH112, PTH113 (see `find`)
+            if os.path.isfile(path / "features.h") and os.path.isdir(path / "netinet")  # noqa: PTH112, PTH113 (pathlib may raise OSError)
         ]
 
     def parsegen(self, text: str, *names: str | None) -> Iterator[pcpp.Token]:
@@ -296,6 +301,12 @@ class _HeaderRun(PreprocessorRun):
             return super().include(tokens, line)
         self._is_incomplete = True
         return iter(())
+
+    def on_file_open(self, is_system_include: bool, includepath: str) -> StringIO:
+        # Unlike gcc, pcpp also tries the current directory, to which a service may have no access.
+        if Path(includepath).is_relative_to(cwd := Path.cwd()) and not os.path.lexists(f"{cwd}/."):
+            raise FileNotFoundError(includepath)
+        return super().on_file_open(is_system_include, includepath)
 
     def on_include_not_found(self, _bad: bool, _system: bool, _dir: str, name: str) -> str:
         if name in _GCC_HEADERS:

@@ -2,8 +2,7 @@
 
 rpcgen copies `%` lines into its header and lets the C compiler look names up. So
 `string name<LM_MAXSTRLEN>` with a `%#define LM_MAXSTRLEN 1024` is common, and so is `u_quad size;`
-with a `%#define u_quad unsigned long long`. These constants and types are only used for names that
-are not defined anywhere else.
+with a `%#define u_quad unsigned long long`. `Scope` says when these constants and types are used.
 """
 
 from __future__ import annotations
