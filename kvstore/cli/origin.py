@@ -10,7 +10,6 @@ from kvstore.cli.connections import open_admin_as_user
 from kvstore.cli.data_files import ImportFileError, PolicyStatus
 from kvstore.cli.output import format_key_count, print_message
 from kvstore.client import reads
-from kvstore.client.validation import key_range
 from kvstore.errors import PermissionDeniedError
 
 if TYPE_CHECKING:
@@ -34,16 +33,14 @@ def read_cluster_policy(store: LowLevelStore, options: argparse.Namespace) -> st
     return PolicyStatus.HIDDEN
 
 
-def check_target(
-    origin: Origin, store: LowLevelStore, key: bytes, options: argparse.Namespace
-) -> None:
+def check_target(origin: Origin, store: LowLevelStore, options: argparse.Namespace) -> None:
     """Raise `ImportFileError` if an import would lose the policy, or let revisions go back.
 
-    The user must be allowed to read `key`. Also raises `KvError`.
+    Also raises `KvError`.
     """
     if origin.revision is None and origin.policy is PolicyStatus.ABSENT:
         return
-    revision = store.newest_revision(key_range(key))
+    revision = store.read_header().revision
     problems = []
     checks_policy = origin.policy is not PolicyStatus.ABSENT and not options.ignore_policy
     if checks_policy and (problem := _policy_problem(origin, store, options)):

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
 from kvstore._generated.kv import KV_WANT_COUNT, KV_WANT_NAMESPACES
 from kvstore.client import reads
 from kvstore.client._generated.store import Store
+from kvstore.client.call_runner import OPEN_SESSION
 from kvstore.client.flow import LINEARIZABLE
 from kvstore.client.outages import NO_RETRY, retry_after_outages
 from kvstore.client.validation import key_range
@@ -17,7 +18,7 @@ from kvstore.client.validation import key_range
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from kvstore._generated.kv import kv_key_range
+    from kvstore._generated.kv import kv_key_range, kv_reply_header
     from kvstore.client.flow import Freshness, StoreCall
     from kvstore.client.results import Event
 
@@ -40,6 +41,15 @@ class LowLevelStore(Store):
         runner = self._driver.runner
         attempt = partial(runner.run, call, self.timeout)
         return self._driver.drive(retry_after_outages(runner, attempt, retry_until))
+
+    def read_header(self) -> kv_reply_header:
+        """Return a reply's header, which has the cluster's newest and compacted revisions.
+
+        This opens a session, which needs a quorum, but no rights, and stores nothing.
+        """
+        call: StoreCall[Any] = OPEN_SESSION._replace(parse_reply=lambda reply: reply.header)
+        header: kv_reply_header = self.run(call)
+        return header
 
     def newest_revision(self, keys: kv_key_range, freshness: Freshness = LINEARIZABLE) -> int:
         """Return the cluster's revision. You need only the right to read `keys`."""
