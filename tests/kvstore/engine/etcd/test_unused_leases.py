@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -62,6 +63,20 @@ async def test_put_at_other_node_is_refused_or_kept(
         revoked = (await other.propose(as_command(revoke(lease)), soon())).result
         assert isinstance(revoked, LeaseRevoked)
         assert (errors, revoked.count) == ([], 1)
+
+
+async def test_lease_in_use_is_recognized_by_one_read(etcd: EtcdCluster) -> None:
+    """A keys-only read of etcd 3.7 has no leases, unless it sorts by value."""
+    client, lease = EtcdClient(etcd.options), LEASE_OF_KEYS + 50
+    engine = new_engine(client)
+    for change in grant(lease, 600_000), put(b"used", lease=lease):
+        await engine.propose(as_command(change), soon())
+    with patch.object(client, "call", wraps=client.call) as call:
+        await engine._unused_leases._check({lease: b"/kv/used"})  # noqa: SLF001 (or else wait)
+    await engine.propose(as_command(revoke(lease)), soon())
+    call.assert_called_once()
+    read = call.call_args.args[1].success[0].request_range
+    assert (read.keys_only, read.sort_target) == (True, pb.RangeRequest.VALUE)
 
 
 @pytest.mark.slow
