@@ -108,6 +108,7 @@ def other_store(nodes: Nodes) -> Iterator[Store]:
 
 
 @pytest.mark.parametrize("compacts", [False, True])
+@pytest.mark.usefixtures("right_to_compact")
 def test_get_many_reads_one_revision(
     store: Any, other_store: Store, name: str, compacts: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

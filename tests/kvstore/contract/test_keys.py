@@ -201,6 +201,7 @@ def test_reads_of_missing_data(store: Store, name: str) -> None:
     assert list(store.range(start="b", end="a")) == []
 
 
+@pytest.mark.usefixtures("right_to_compact")
 def test_compacted_revision_is_rejected(store: Store, name: str) -> None:
     revisions = [store.put(name, str(number)).revision for number in range(5)]
     store.compact(revisions[3])

@@ -129,6 +129,7 @@ def test_poll_without_events_ends(store: Store, name: str) -> None:
         assert len(events.poll(5.0)) == 1
 
 
+@pytest.mark.usefixtures("right_to_compact")
 def test_loss_of_compacted_events_is_reported(store: Store, name: str) -> None:
     """Check that a watch raises an error, unless the node still has all compacted events."""
     revisions = [store.put(name, str(number)).revision for number in range(5)]
