@@ -20,6 +20,7 @@ import pytest
 import kvstore
 from kvstore._generated import raft
 from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.main import PROGRAM
 from kvstore.cluster_key import make_key
 from kvstore.errors import CompactedError, FutureRevisionError
 from kvstore.mvcc.log_commands import replace_policy
@@ -35,7 +36,7 @@ from kvstore.storage.vfs import OsVfs
 from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, started
 from tests.kvstore.mvcc.state_machines import apply
-from tests.support.environment.network_namespaces import command
+from tests.support.environment.network_namespaces import command, run_in_process
 
 KEYS = 50
 TERM = 3
@@ -68,6 +69,35 @@ def snapshot_file(tmp_path: Path) -> Path:
     path = tmp_path / "saved"
     save(path, pieces(state_machine()), lambda size: None)
     return path
+
+
+def test_revisions_grow_with_each_restore(tmp_path: Path) -> None:
+    """The backup of a restored cluster is restored twice, and then the first backup again."""
+    machine = state_machine()
+    revisions = [0]
+    for backup in machine, machine, machine, state_machine():
+        directory = tmp_path / str(len(revisions))
+        revisions.append(restore(pieces(backup), {"host:1": 1}, directory, print).revision)
+        assert revisions[-1] > revisions[-2] + 10
+        machine.store.skip_to(revisions[1])
+
+
+@pytest.mark.parametrize(
+    ("revision", "now", "is_behind"),
+    [(10**15, 10**9 + 1, False), (10**15, 10**9 - 1, True), (999_999, 1, True)],
+    ids=["just ahead", "behind", "never set"],
+)
+def test_restore_warns_if_clock_is_behind(
+    tmp_path: Path, revision: int, now: int, is_behind: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = state_machine()
+    machine.store.skip_to(revision)
+    save(tmp_path / "saved", pieces(machine), lambda size: None)
+    monkeypatch.setattr(time, "time", lambda: now)
+    words = "-ojson", "snapshot", "restore", tmp_path / "saved", f"--dir={tmp_path}"
+    result = run_in_process(PROGRAM.run, *words)
+    assert json.loads(result.stdout)["revision"] >= revision + 1_000_000
+    assert ("check the clock" in result.stderr) == is_behind
 
 
 def test_restored_directories_have_new_identity(snapshot_file: Path, tmp_path: Path) -> None:
