@@ -463,6 +463,14 @@ def test_repair_with_new_addresses(tmp_path: Path) -> None:
             new_node.kill()
 
 
+@pytest.mark.slow
+def test_member_that_only_the_log_knows_keeps_its_id(tmp_path: Path) -> None:
+    with Kvd(tmp_path / "old", "--id=4") as node:
+        node.ctl("put", "k", "v")
+    assert repair(node.directory, tmp_path, f"--members={node.server}", "--yes").returncode == 0
+    assert [path.name for path in tmp_path.glob("node-*")] == ["node-4"]
+
+
 def test_directory_without_node_data_is_rejected(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "missing"):
         result = repair(directory, tmp_path / "new", "--yes")
