@@ -65,6 +65,11 @@ def _diagnostic(
     return Diagnostic(source.name, line, position.column, message, text, severity)
 
 
+def _in_source_order(diagnostics: dict[Diagnostic, None]) -> tuple[Diagnostic, ...]:
+    files = list(dict.fromkeys(diagnostic.file for diagnostic in diagnostics))
+    return tuple(sorted(diagnostics, key=lambda d: (files.index(d.file), d.line, d.column)))
+
+
 class CompileError(Exception):
     """The sources cannot be compiled.
 
@@ -83,8 +88,7 @@ class Report:
     """The errors and warnings of one run, without duplicates, up to `MAX_DIAGNOSTICS` of each."""
 
     def __init__(self) -> None:
-        self._errors: dict[Diagnostic, tuple[int, int]] = {}  # values: (file number, line)
-        self._files: dict[str, int] = {}  # a number for each file with errors, for sorting
+        self._errors: dict[Diagnostic, None] = {}
         self._seen: set[tuple[str, int, str]] = set()
         self._warnings: dict[Diagnostic, None] = {}
         self._omitted = 0
@@ -113,8 +117,7 @@ class Report:
 
     def warnings(self) -> tuple[Diagnostic, ...]:
         """Return the warnings, sorted by file and line."""
-        files = list(dict.fromkeys(warning.file for warning in self._warnings))
-        return tuple(sorted(self._warnings, key=lambda w: (files.index(w.file), w.line, w.column)))
+        return _in_source_order(self._warnings)
 
     def add_diagnostic(self, diagnostic: Diagnostic) -> None:
         """Report an error that is already a `Diagnostic`."""
@@ -123,8 +126,7 @@ class Report:
         if len(self._errors) == MAX_DIAGNOSTICS:
             self._omitted += 1
             return
-        file = self._files.setdefault(diagnostic.file, len(self._files))
-        self._errors[diagnostic] = (file, diagnostic.line)
+        self._errors[diagnostic] = None
 
     def merge(self, other: Report) -> None:
         """Add the errors and warnings of `other`."""
@@ -138,7 +140,7 @@ class Report:
 
     def errors(self) -> tuple[Diagnostic, ...]:
         """Return the errors, sorted by file and line."""
-        return tuple(sorted(self._errors, key=lambda error: (*self._errors[error], error.column)))
+        return _in_source_order(self._errors)
 
     def raise_if_any(self) -> None:
         """Raise `CompileError` if there are errors."""

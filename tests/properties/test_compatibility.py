@@ -223,7 +223,7 @@ def _with_definitions(unit: ir.Unit, index: dict[tuple[str, str], ir.Definition]
     graph = recursion.Graph(index)
     report = Report()
     positions = {key[:2]: position for key, position in reversed(unit.positions.items())}
-    recursion.report_infinite(graph, positions, report)  # type: ignore[arg-type]  # pairs as keys
+    recursion.report_infinite(graph, positions, report)
     assume(not report)
     index = recursion.mark_recursive_types(graph)
     modules = {

@@ -196,38 +196,27 @@ class Layout:
 
     def has_depth_limit(self, definition: Composite) -> bool:
         """Return whether a type contains itself other than as the next node of a linked list."""
-        if definition.name not in self._recursive:
-            self._recursive[definition.name] = definition.recursive and self._reaches_itself(
-                definition
-            )
-        return self._recursive[definition.name]
+        name = definition.name
+        if name not in self._recursive:
+            descendants = ir.walk(self._children(name), self._children)
+            self._recursive[name] = definition.recursive and name in descendants
+        return self._recursive[name]
 
-    def _reaches_itself(self, start: Composite) -> bool:
-        seen: set[str] = set()
-        pending = [*self._children(start)]
-        while pending:
-            definition = pending.pop()
-            if definition is start:
-                return True
-            if definition.name not in seen:
-                seen.add(definition.name)
-                pending += self._children(definition)
-        return False
-
-    def _children(self, definition: Composite) -> Iterator[Composite]:
-        """Return the structs and unions that a type contains, except the next node of a list."""
+    def _children(self, name: str) -> Iterator[str]:
+        """Name the structs and unions that a type contains, except the next node of a list."""
+        definition = self.unit.index[self.module, name]
         types = [*ir.types_in(definition)]
         is_list = isinstance(definition, ir.Struct) and self.is_list(definition)
         return self._composites_in(types[:-1] if is_list else types)
 
-    def _composites_in(self, types: Iterable[ir.Type]) -> Iterator[Composite]:
-        """Yield this module's structs and unions among `types` and their elements."""
+    def _composites_in(self, types: Iterable[ir.Type]) -> Iterator[str]:
+        """Yield the names of this module's structs and unions among `types` and their elements."""
         for type_ in types:
             element = self.unit.follow_typedefs(type_)
             while isinstance(element, ir.Array | ir.FixedArray | ir.Optional):
                 element = self.unit.follow_typedefs(element.element)
             if (composite := self.local_composite(element)) is not None:
-                yield composite
+                yield composite.name
 
     # ------------------------------------------------------------------ inlining
 
@@ -249,10 +238,10 @@ class Layout:
     def _count_uses(self) -> Counter[str]:
         """Count how often each struct and union of the module is part of another type."""
         return Counter(
-            composite.name
+            name
             for definition in self.unit.modules[self.module].definitions
             if not isinstance(definition, ir.Program)
-            for composite in self._composites_in(ir.types_in(definition))
+            for name in self._composites_in(ir.types_in(definition))
         )
 
     def _type_weight(self, type_: ir.Type) -> int:

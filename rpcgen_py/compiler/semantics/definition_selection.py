@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import compress
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.ir import map_types, named_types, reachable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
-
-_Key: TypeAlias = tuple[str, str]
-"""A (module name, definition name) pair, as in `ir.Unit.index`."""
 
 
 def select_definitions(unit: ir.Unit, names: Iterable[ir.Ref]) -> ir.Unit:
@@ -79,12 +76,8 @@ def _types_with_called_codecs(unit: ir.Unit, module: ir.Module) -> Iterator[ir.R
         for ref in named_types(definition):
             if isinstance(definition, ir.Program):
                 yield ref
-            target: ir.Type = ref
-            while isinstance(target, ir.Ref):
-                if target.module != module.name:
-                    yield target
-                used = unit.lookup(target)
-                target = used.type if isinstance(used, ir.Typedef) else ir.Void()
+            targets = _with_typedef_targets(unit, [ref])
+            yield from (target for target in targets if target.module != module.name)
 
 
 def inline_imports(unit: ir.Unit) -> ir.Unit:
@@ -106,20 +99,18 @@ def inline_imports(unit: ir.Unit) -> ir.Unit:
 def _with_copies(unit: ir.Unit, module: ir.Module) -> ir.Module:
     """Return a module that starts with copies of the definitions it uses from other modules."""
     used_names = {definition.name for definition in module.definitions}
-    refs: dict[_Key, ir.Ref] = {}
-    for key in _imported_definitions(unit, module):
-        other_module, name = key
+    refs: dict[ir.Ref, ir.Ref] = {}
+    for original in _imported_definitions(unit, module):
+        name = original.name
         while name in used_names:
-            name = f"{name}_{other_module}"
+            name = f"{name}_{original.module}"
         used_names.add(name)
-        refs[key] = ir.Ref(module.name, name)
+        refs[original] = ir.Ref(module.name, name)
 
     def rename(type_: ir.Type) -> ir.Type:
-        return refs.get((type_.module, type_.name), type_) if isinstance(type_, ir.Ref) else type_
+        return refs.get(type_, type_) if isinstance(type_, ir.Ref) else type_
 
-    copies = [
-        replace(map_types(unit.index[key], rename), name=ref.name) for key, ref in refs.items()
-    ]
+    copies = [replace(map_types(unit.lookup(ref), rename), name=refs[ref].name) for ref in refs]
     definitions = [map_types(definition, rename) for definition in module.definitions]
     return replace(
         module,
@@ -132,13 +123,13 @@ def _with_copies(unit: ir.Unit, module: ir.Module) -> ir.Module:
     )
 
 
-def _imported_definitions(unit: ir.Unit, module: ir.Module) -> list[_Key]:
+def _imported_definitions(unit: ir.Unit, module: ir.Module) -> list[ir.Ref]:
     """Return the definitions that a module uses from other modules, and all included constants."""
     used = reachable(
         unit, [ir.Ref(module.name, definition.name) for definition in module.definitions]
     )
     return [
-        (other.name, definition.name)
+        ir.Ref(other.name, definition.name)
         for other in unit.modules.values()
         if not other.is_prebuilt and other.name != module.name
         for definition in other.definitions

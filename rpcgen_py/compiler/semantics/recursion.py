@@ -26,6 +26,7 @@ has 15 levels.
 
 _Key: TypeAlias = tuple[str, str]
 _Graph: TypeAlias = dict[_Key, tuple[_Key, ...]]
+_Positions: TypeAlias = "Mapping[tuple[str, ...], Position]"
 
 
 class Graph:
@@ -41,22 +42,19 @@ class Graph:
             key: tuple((ref.module, ref.name) for ref in named_types(definition))
             for key, definition in index.items()
         }
-        self.components = _components(self.edges)
+        search = _Search(self.edges)
+        for root in self.edges:
+            search.visit(root)
+        self.components = search.components
 
     def is_recursive(self, component: list[_Key]) -> bool:
         """Return whether the types of a component contain themselves."""
         return len(component) > 1 or component[0] in self.edges[component[0]]
 
 
-def _components(edges: _Graph) -> list[list[_Key]]:
-    """Find the strongly connected components with an iterative form of Tarjan's algorithm."""
-    search = _Search(edges)
-    for root in edges:
-        search.visit(root)
-    return search.components
-
-
 class _Search:
+    """A search for strongly connected components, with an iterative form of Tarjan's algorithm."""
+
     def __init__(self, edges: _Graph) -> None:
         self.edges = edges
         self.components: list[list[_Key]] = []
@@ -110,7 +108,7 @@ def mark_recursive_types(graph: Graph) -> dict[_Key, ir.Definition]:
     }
 
 
-def report_infinite(graph: Graph, positions: Mapping[_Key, Position], report: Report) -> None:
+def report_infinite(graph: Graph, positions: _Positions, report: Report) -> None:
     """Report the types that have no finite value, since each value contains another one."""
     # Types that are missing because of other errors count as finite.
     finite = {target for targets in graph.edges.values() for target in targets} - graph.edges.keys()
@@ -167,7 +165,7 @@ def _is_finite_type(type_: ir.Type, finite: set[_Key]) -> bool:
     return not isinstance(type_, ir.Ref) or (type_.module, type_.name) in finite
 
 
-def report_too_deep(graph: Graph, positions: Mapping[_Key, Position], report: Report) -> None:
+def report_too_deep(graph: Graph, positions: _Positions, report: Report) -> None:
     """Report types that are nested more than `MAX_DEPTH` deep."""
     depth: dict[_Key, int] = {}
     for component in graph.components:

@@ -11,20 +11,19 @@ from rpcgen_py.compiler.semantics.symbols import ADVICE_TO_SCOPE, Symbol
 from rpcgen_py.compiler.syntax import ast
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
-    from rpcgen_py.compiler.diagnostics import Report
     from rpcgen_py.compiler.semantics.constants import Constants
     from rpcgen_py.compiler.semantics.scope import Scope, TypeMeaning
     from rpcgen_py.compiler.semantics.symbols import Table
-    from rpcgen_py.compiler.source import Position
     from rpcgen_py.compiler.syntax.modules import ModuleSource
 
+_NamedPart: TypeAlias = ast.Declaration | ast.Version | ast.Procedure
 _NumberedT = TypeVar("_NumberedT", ast.Version, ast.Procedure)
 
 
 class ResolvedModule:
-    """The resolved definitions of a module, with their positions, and the modules that it uses.
+    """The resolved definitions of a module, and the modules that it uses.
 
     Definitions with errors are omitted. Those errors have already been reported.
     """
@@ -32,7 +31,6 @@ class ResolvedModule:
     def __init__(self, table: Table) -> None:
         self.table = table
         self.definitions: list[ir.Definition] = []
-        self.positions: dict[str, Position] = {}
         self.pass_through: list[ir.PassThrough] = []
         self.uses: list[Table] = []
 
@@ -60,9 +58,9 @@ class ModuleResolver:
         self.constants = constants
         self.report = scope.report
         self.types = _Types(table, scope, constants)
-        self.unions = _Unions(table, self.types, constants, scope.report)
+        self.unions = _Unions(table, self.types, constants, scope)
 
-    def run(self, externals: Mapping[str, str]) -> ResolvedModule:
+    def run(self) -> ResolvedModule:
         """Resolve all definitions of one module, and report errors."""
         resolved = ResolvedModule(self.table)
         sort_keys: list[tuple[int, int]] = []
@@ -72,13 +70,11 @@ class ModuleResolver:
             definition = None if node in duplicates else self._resolve_definition(node)
             if definition is not None:
                 resolved.definitions.append(definition)
-                resolved.positions[definition.name] = node.position
                 sort_keys.append(self.table.module.sort_key(outer.position))
         self._check_shared_members()
         self.constants.check_c_macros(self.table)
-        for name in self.types.externals:
-            module, _, type_name = externals[name].rpartition(".")
-            resolved.definitions.insert(0, ir.External(name, module, type_name))
+        for external in self.types.externals.values():
+            resolved.definitions.insert(0, external)
             sort_keys.insert(0, (-1, 0))  # before everything in the source
         resolved.pass_through = self._pass_through(sort_keys)
         resolved.uses = list(self.types.used.values())
@@ -104,14 +100,9 @@ class ModuleResolver:
 
     # ------------------------------------------------------------------ constants and types
 
-    def _symbol(self, node: ast.Definition, name: str) -> Symbol | None:
-        """Return the symbol of `name`, unless it belongs to an earlier definition of that name."""
-        symbol = self.table.symbols.get((*node.namespace, name))
-        return symbol if symbol is not None and symbol.node is node else None
-
     def _resolve_const(self, node: ast.Const, name: str) -> ir.Const | None:
-        symbol = self._symbol(node, node.name)
-        if symbol is None:
+        symbol = self.table.symbols[*node.namespace, node.name]
+        if symbol.node is not node:  # an earlier definition has the name
             return None
         value = (
             node.value if isinstance(node.value, str) else self.constants.evaluate_symbol(symbol)
@@ -164,16 +155,19 @@ class ModuleResolver:
                 )
                 self.report.add(second.position, message)
 
+    def _check_unique(self, kind: str, parts: Sequence[_NamedPart]) -> None:
+        """Report the parts that have the name of an earlier one."""
+        lines: dict[str, int] = {}
+        for part in parts:
+            if part.name in lines:
+                message = f"duplicate {kind} '{part.name}': the first is in line {lines[part.name]}"
+                self.report.add(part.position, message)
+            lines.setdefault(part.name, part.position.line)
+
     def _resolve_struct(self, node: ast.Struct, name: str) -> ir.Struct | None:
         fields: list[ir.Field] = []
-        lines: dict[str, int] = {}
+        self._check_unique("field", node.fields)
         for field in node.fields:
-            if field.name in lines:
-                message = (
-                    f"duplicate field '{field.name}': the first is in line {lines[field.name]}"
-                )
-                self.report.add(field.position, message)
-            lines.setdefault(field.name, field.position.line)
             type_ = self.types.declared_type(field, node.namespace)
             if type_ is not None:
                 fields.append(ir.Field(field.name, type_, field.doc))
@@ -216,14 +210,10 @@ class ModuleResolver:
         self, kind: str, parts: Sequence[_NumberedT], namespace: tuple[str, ...]
     ) -> list[tuple[_NumberedT, int]]:
         """Return each part with its number. Reports duplicate names and numbers."""
-        names: dict[str, int] = {}
+        self._check_unique(kind, parts)
         numbers: dict[int, str] = {}
         numbered_parts: list[tuple[_NumberedT, int]] = []
         for part in parts:
-            if part.name in names:
-                message = f"duplicate {kind} '{part.name}': the first is in line {names[part.name]}"
-                self.report.add(part.position, message)
-            names.setdefault(part.name, part.position.line)
             number = self.types.evaluate_number(part.number, namespace)
             if number in numbers:
                 message = f"duplicate {kind} number {number}: '{numbers[number]}' already has it"
@@ -264,11 +254,7 @@ class _Types:
         self._constants = constants
         self._report = scope.report
         self.used: dict[int, Table] = {}
-        self.externals: dict[str, ast.Name] = {}
-
-    def is_builtin(self, table: Table) -> bool:
-        """Return whether a module has libtirpc's definitions, which are not generated again."""
-        return self._scope.is_builtin(table.module)
+        self.externals: dict[str, ir.External] = {}
 
     def declared_type(
         self, declaration: ast.Declaration, namespace: tuple[str, ...]
@@ -276,7 +262,7 @@ class _Types:
         """Return the type of a declaration. Reports an error and returns None if it is invalid."""
         size = None
         if declaration.size is not None:
-            size = self.evaluate_size(declaration.size, namespace)
+            size = self.evaluate_number(declaration.size, namespace, "a size")
             if size is None:
                 return None
         specifier = declaration.specifier
@@ -287,20 +273,13 @@ class _Types:
         element = self._specifier_type(specifier, namespace)
         return None if element is None else _apply_shape(element, declaration.shape, size)
 
-    def evaluate_size(self, expression: ast.Expression, namespace: tuple[str, ...]) -> int | None:
-        """Return the size of an array. Reports an error and returns None if it is invalid."""
-        return self._evaluate_word(expression, namespace, "a size")
-
-    def evaluate_number(self, expression: ast.Expression, namespace: tuple[str, ...]) -> int | None:
-        """Return the number of a program, version or procedure.
+    def evaluate_number(
+        self, expression: ast.Expression, namespace: tuple[str, ...], kind: str = "a number"
+    ) -> int | None:
+        """Return the number of a program, version or procedure, or the size of an array.
 
         Reports an error and returns None if it is invalid.
         """
-        return self._evaluate_word(expression, namespace, "a number")
-
-    def _evaluate_word(
-        self, expression: ast.Expression, namespace: tuple[str, ...], kind: str
-    ) -> int | None:
         value = self._constants.evaluate(expression, namespace, self._table)
         if value is not None and not 0 <= value <= _WORD_MAX:
             message = f"expected {kind} from 0 to {_WORD_MAX}, not {value}"
@@ -320,7 +299,8 @@ class _Types:
             self.used.setdefault(id(meaning.table), meaning.table)
             return meaning.ref
         if isinstance(meaning, ExternalName):
-            self.externals.setdefault(meaning.name, specifier)
+            module, _, type_name = self._scope.externals[meaning.name].rpartition(".")
+            self.externals[meaning.name] = ir.External(meaning.name, module, type_name)
             return ir.Ref(self._table.module.name, meaning.name)
         return meaning
 
@@ -333,34 +313,24 @@ class _Types:
 
         Typedefs are followed. Reports an error and returns None for any other type.
         """
-        table, position = self._table, declaration.position
+        table = self._table
         seen: set[Symbol] = set()
-        specifier = declaration.specifier
-        while isinstance(specifier, ast.Name):
-            meaning: TypeMeaning | None = self._scope.find_type(specifier, namespace, table)
-            if meaning is None:
-                return None
-            if not isinstance(meaning, Symbol):
-                return self._check_discriminant(meaning, position)
-            if isinstance(meaning.node, ast.Enum):
-                return meaning
-            if not isinstance(meaning.node, ast.Typedef) or meaning in seen:
-                break
-            if meaning.node.declaration.shape != "plain":
-                break
-            seen.add(meaning)
-            table, namespace = meaning.table, meaning.namespace
-            specifier = meaning.node.declaration.specifier
-        return self._check_discriminant(
-            specifier.type if isinstance(specifier, ast.BuiltinType) else None, position
-        )
-
-    def _check_discriminant(
-        self, type_: TypeMeaning | None, position: Position
-    ) -> ir.Integer | ir.Bool | None:
+        meaning: ast.Specifier | TypeMeaning | None = declaration.specifier
+        while isinstance(meaning, ast.Name):
+            meaning = self._scope.find_type(meaning, namespace, table)
+            match meaning:
+                case None | Symbol(node=ast.Enum()):
+                    return meaning
+                case Symbol(node=ast.Typedef(target)) if target.shape == "plain":
+                    if meaning not in seen:
+                        seen.add(meaning)
+                        table, namespace = meaning.table, meaning.namespace
+                        meaning = target.specifier
+        type_ = meaning.type if isinstance(meaning, ast.BuiltinType) else meaning
         if isinstance(type_, ir.Integer | ir.Bool):
             return type_
-        self._report.add(position, "expected an integer, an enum or a bool to switch on")
+        message = "expected an integer, an enum or a bool to switch on"
+        self._report.add(declaration.position, message)
         return None
 
 
@@ -385,11 +355,12 @@ _WORD_BITS: Final = 32
 class _Unions:
     """The resolver of one module's unions."""
 
-    def __init__(self, table: Table, types: _Types, constants: Constants, report: Report) -> None:
+    def __init__(self, table: Table, types: _Types, constants: Constants, scope: Scope) -> None:
         self._table = table
         self._types = types
         self._constants = constants
-        self._report = report
+        self._scope = scope
+        self._report = scope.report
         self._members: dict[Symbol, dict[str, Symbol]] = {}
         self._member_values: dict[Symbol, set[int | None]] = {}
 
@@ -491,7 +462,7 @@ class _Unions:
             }
         if number is None or number in self._member_values[enum]:
             return number
-        if self._types.is_builtin(enum.table) or not -(1 << 31) <= number < 1 << 31:
+        if self._scope.is_builtin(enum.table.module) or not -(1 << 31) <= number < 1 << 31:
             message = f"expected a member of enum '{enum.name}', but none has the value {number}"
             self._report.add(value.position, message)
             return None

@@ -245,5 +245,7 @@ class Program:
     doc: str = ""
 
 
-TypeDefinition: TypeAlias = Enum | Struct | Union | Typedef
-Definition: TypeAlias = Const | TypeDefinition | Program
+Body: TypeAlias = Enum | Struct | Union
+"""A type that can be defined inside a declaration."""
+
+Definition: TypeAlias = Const | Body | Typedef | Program

@@ -44,21 +44,14 @@ class Token:
         return "the end of the file" if self.kind == "end" else f"'{self.text}'"
 
 
-def percent_lines(raw: Sequence[RawToken]) -> list[PercentLines]:
-    """Return the `%` lines in preprocessed text, where each appears as a lone `%` token."""
-    return [
-        token.position.source.percent_lines[token.position.line]
-        for token in raw
-        if _is_percent_line(token)
-    ]
+def percent_lines(raw: Sequence[RawToken]) -> Iterator[PercentLines | None]:
+    """Yield the `%` lines in preprocessed text, and None for the definitions between them.
 
-
-def percent_lines_with_gaps(raw: Sequence[RawToken]) -> list[PercentLines | None]:
-    """Return the `%` lines in preprocessed text, with None for the definitions between them."""
-    parts: list[PercentLines | None] = []
+    Each of these lines appears there as a lone `%` token.
+    """
     for is_percent, tokens in groupby(raw, _is_percent_line):
-        parts += percent_lines([*tokens]) if is_percent else [None]
-    return parts
+        lines = (token.position.source.percent_lines[token.position.line] for token in tokens)
+        yield from lines if is_percent else [None]
 
 
 def _is_percent_line(token: RawToken) -> bool:

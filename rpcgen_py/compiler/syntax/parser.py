@@ -85,13 +85,13 @@ class _Parser:
         cursor = self.cursor
         match cursor.current.text if cursor.current.kind in {"word", "punctuator"} else "":
             case "const":
-                self._define(self.const())
+                self.parsed.definitions.append(self.const())
             case "enum" | "struct" | "union":
-                self._define(self.type_definition())
+                self.parsed.definitions.append(self.type_definition())
             case "typedef":
-                self._define(self.typedef())
+                self.parsed.definitions.append(self.typedef())
             case "program":
-                self._define(self.program())
+                self.parsed.definitions.append(self.program())
             case "namespace":
                 self.namespace_start()
             case "}" if self.open_namespaces:
@@ -104,9 +104,6 @@ class _Parser:
                 cursor.advance()
             case _:
                 raise cursor.error("a definition (const, enum, struct, union, typedef or program)")
-
-    def _define(self, definition: ast.Definition) -> None:
-        self.parsed.definitions.append(definition)
 
     def const(self) -> ast.Const:
         """const = "const" identifier "=" ( expression | string ) ";" """
@@ -123,13 +120,13 @@ class _Parser:
         self.cursor.expect(";", f"';' after '{text}'")
         return ast.Const(name.text, value, name.position, self.namespace, self._doc(start))
 
-    def type_definition(self) -> ast.Enum | ast.Struct | ast.Union | ast.Typedef:
+    def type_definition(self) -> ast.Body | ast.Typedef:
         """type-definition = ( enum | struct | union | optional ) [ identifier ] ";"
 
         Old RFCs put a name after the body (RFC 1057 §8). That name is ignored.
         """
         start, doc = self.cursor.current, comment_above(self.cursor.current.position)
-        definition: ast.Enum | ast.Struct | ast.Union | ast.Typedef
+        definition: ast.Body | ast.Typedef
         if self.cursor.following.text == "*":
             declaration = self.types.optional_definition()
             definition = ast.Typedef(declaration, declaration.position, self.namespace, doc)
@@ -386,36 +383,30 @@ class TypeParser:
                 self.cursor.advance()
                 word: Literal["string", "opaque"] = "string" if token.text == "string" else "opaque"
                 return ast.Bytes(word, token.position)
-            if token.text == "unsigned":
-                return self._unsigned_type()
-            if token.text in TYPE_KEYWORDS:
-                self.cursor.advance()
-                if token.text in {"hyper", "long", "short"}:
-                    self._accept_int()
-                return ast.BuiltinType(
-                    TYPE_KEYWORDS[token.text], token.position, is_long=token.text == "long"
-                )
+            if token.text == "unsigned" or token.text in TYPE_KEYWORDS:
+                return self._type_word()
         return parse_name(self.cursor, expected)
 
-    def _unsigned_type(self) -> ast.BuiltinType:
-        """unsigned = "unsigned" [ "int" | "char" | ( "hyper" | "long" | "short" ) [ "int" ] ]"""
+    def _type_word(self) -> ast.BuiltinType:
+        """Parse a type that consists of keywords.
+
+        type-word = "unsigned" [ integer ] | integer | "float" | "double" | "quadruple" | "bool"
+        integer = "int" | "char" | ( "hyper" | "long" | "short" ) [ "int" ]
+        """
         start = self.cursor.advance()
-        bits, word = 32, ""
-        if self.cursor.is_at(*_UNSIGNED):
-            word = self.cursor.advance().text
-            bits = _UNSIGNED[word]
-            if word in {"hyper", "long", "short"}:
-                self._accept_int()
-        type_ = ir.Integer(bits, signed=False, char=bits == 8)
+        word = start.text
+        if word == "unsigned":
+            word = self.cursor.advance().text if self.cursor.is_at(*_UNSIGNED) else "int"
+            type_: ir.Type = ir.Integer(_UNSIGNED[word], signed=False, char=word == "char")
+        else:
+            type_ = TYPE_KEYWORDS[word]
+        if word in {"hyper", "long", "short"}:
+            if self.cursor.is_at("long"):
+                raise self.cursor.error("'hyper', XDR's word for C's 'long long'")
+            self.cursor.accept("int")
         return ast.BuiltinType(type_, start.position, is_long=word == "long")
 
-    def _accept_int(self) -> None:
-        """Accept the `int` of `long int`."""
-        if self.cursor.is_at("long"):
-            raise self.cursor.error("'hyper', XDR's word for C's 'long long'")
-        self.cursor.accept("int")
-
-    def _tagged_type(self, start: Token) -> ast.Enum | ast.Struct | ast.Union | ast.Name:
+    def _tagged_type(self, start: Token) -> ast.Body | ast.Name:
         """Parse a named or anonymous body, or a reference such as `struct name`."""
         self.cursor.advance()
         if self.cursor.is_at("{") or (start.text == "union" and self.cursor.is_at("switch")):
@@ -427,13 +418,11 @@ class TypeParser:
 
     # ------------------------------------------------------------------ bodies
 
-    def named_definition(
-        self, namespace: tuple[str, ...], doc: str
-    ) -> ast.Enum | ast.Struct | ast.Union:
+    def named_definition(self, namespace: tuple[str, ...], doc: str) -> ast.Body:
         """named-definition = ( "enum" | "struct" | "union" ) identifier body"""
         start = self.cursor.advance()
         name = self.cursor.expect_name(f"the {start.text}'s name after '{start.text}'")
-        return self._body(start, name.text, name.position, namespace, doc)
+        return replace(self._body(start, name.text, name.position), namespace=namespace, doc=doc)
 
     def optional_definition(self) -> ast.Declaration:
         """optional-definition = ( "struct" | "union" ) "*" identifier body
@@ -446,14 +435,7 @@ class TypeParser:
         body = self._body(start, "", name.position)
         return ast.Declaration(body, name.text, "optional", None, name.position)
 
-    def _body(
-        self,
-        start: Token,
-        name: str,
-        position: Position,
-        namespace: tuple[str, ...] = (),
-        doc: str = "",
-    ) -> ast.Enum | ast.Struct | ast.Union:
+    def _body(self, start: Token, name: str, position: Position) -> ast.Body:
         """Parse the body of a type. `name` is "" if the type has none."""
         if self._nesting >= MAX_NESTING:
             message = f"expected at most {MAX_NESTING} levels of nested types"
@@ -461,11 +443,11 @@ class TypeParser:
         self._nesting += 1
         try:
             if start.text == "enum":
-                return ast.Enum(name, self.enum_body(name), position, namespace, doc)
+                return ast.Enum(name, self.enum_body(name), position)
             if start.text == "struct":
-                return ast.Struct(name, self.struct_body(name), position, namespace, doc)
+                return ast.Struct(name, self.struct_body(name), position)
             discriminant, arms = self.union_body(name)
-            return ast.Union(name, discriminant, arms, position, namespace, doc)
+            return ast.Union(name, discriminant, arms, position)
         finally:
             self._nesting -= 1
 
