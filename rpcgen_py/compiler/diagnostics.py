@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Literal
 
 if TYPE_CHECKING:
@@ -24,7 +24,8 @@ class Diagnostic:
 
     `line` and `column` are 1-based. If the file cannot be read, both are 0 and `cause` holds the
     OSError. `str()` gives `file:line:column: message`, the source line, and a caret under the
-    column.
+    column. `is_ambiguity` marks a warning that one of two different definitions was chosen. Every
+    tool shows those, because it may send the wrong bytes.
     """
 
     file: str
@@ -33,7 +34,8 @@ class Diagnostic:
     message: str
     source_line: str = ""
     severity: Literal["error", "warning"] = "error"
-    cause: OSError | None = field(default=None, compare=False)
+    cause: OSError | None = field(default=None, compare=False, repr=False)
+    is_ambiguity: bool = field(default=False, repr=False)
 
     def __str__(self) -> str:
         kind = "warning: " if self.severity == "warning" else ""
@@ -57,12 +59,9 @@ def _printable(text: str) -> str:
     return "".join(char if char.isprintable() or char in "\t\n" else "?" for char in text)
 
 
-def _diagnostic(
-    position: Position, message: str, severity: Literal["error", "warning"] = "error"
-) -> Diagnostic:
+def _diagnostic(position: Position, message: str) -> Diagnostic:
     source, line = position.source, position.line
-    text = source.line_text(line)
-    return Diagnostic(source.name, line, position.column, message, text, severity)
+    return Diagnostic(source.name, line, position.column, message, source.line_text(line))
 
 
 def _in_source_order(diagnostics: dict[Diagnostic, None]) -> tuple[Diagnostic, ...]:
@@ -110,10 +109,12 @@ class Report:
             return
         self.add_diagnostic(_diagnostic(position, message))
 
-    def warn(self, position: Position, message: str) -> None:
+    def warn(self, position: Position, message: str, *, is_ambiguity: bool = False) -> None:
         """Report a warning: the file is accepted, but may not mean what its author intended."""
-        if len(self._warnings) < MAX_DIAGNOSTICS:
-            self._warnings[_diagnostic(position, message, "warning")] = None
+        # Other warnings must not crowd out those that every tool shows.
+        if sum(other.is_ambiguity == is_ambiguity for other in self._warnings) < MAX_DIAGNOSTICS:
+            warning = _diagnostic(position, message)
+            self._warnings[replace(warning, severity="warning", is_ambiguity=is_ambiguity)] = None
 
     def warnings(self) -> tuple[Diagnostic, ...]:
         """Return the warnings, sorted by file and line."""

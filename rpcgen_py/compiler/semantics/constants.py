@@ -122,7 +122,7 @@ class Constants:
             return [previous] if previous else []
         symbols: list[Symbol] = []
         for name in names_in(symbol.expression):
-            quiet = _is_define(symbol)
+            quiet = symbol.is_define
             meanings = self._scope.find_constants(name, symbol.namespace, symbol.table, quiet=quiet)
             symbols += [meaning for meaning in meanings if isinstance(meaning, Symbol)]
         return symbols
@@ -172,7 +172,7 @@ class Constants:
         table: Table,
         owner: Symbol | None = None,
     ) -> int | None:
-        quiet = owner is not None and _is_define(owner)
+        quiet = owner is not None and owner.is_define
 
         def lookup(name: ast.Name | ast.SizeOf) -> int:
             if isinstance(name, ast.SizeOf):
@@ -216,11 +216,6 @@ class Constants:
             self._report.add(
                 name.position, f"'{name}' is ambiguous: {meanings}; write one of these"
             )
-
-
-def _is_define(symbol: Symbol) -> bool:
-    """Return whether a symbol is a `#define`, whose value need not be a number."""
-    return isinstance(symbol.node, ast.Const) and symbol.node.is_define
 
 
 def _previous(symbol: Symbol) -> Symbol | None:
