@@ -57,20 +57,18 @@ def credentials(options: argparse.Namespace, service: str) -> ClientAuth | Prote
     flavor = options.auth or ("sys" if has_ids else "none")
     if has_ids and flavor != "sys":
         raise ValueError(f"--uid, --gid and --gids need --auth=sys, not --auth={flavor}")
-    if flavor.startswith("krb5"):
-        from rpcgen_py.runtime.auth.kerberos import PROTECTIONS, Kerberos
+    try:
+        if flavor.startswith("krb5"):
+            from rpcgen_py.runtime.auth.kerberos import PROTECTIONS, Kerberos
 
-        try:
             return Kerberos(options.service or service, protection=PROTECTIONS[flavor])
-        except ImportError as error:
-            raise ValueError(str(error)) from None
-    if flavor == "dh":
-        try:
+        if flavor == "dh":
             from rpcgen_py.runtime.auth.dh.client import AuthDh
             from rpcgen_py.runtime.auth.dh.keys import DhKeys
-        except ImportError as error:
-            raise ValueError(str(error)) from None
-        return AuthDh(DhKeys.read(), server=options.service)
+
+            return AuthDh(DhKeys.read(), server=options.service)
+    except ImportError as error:
+        raise ValueError(str(error)) from None
     if flavor == "none":
         return AuthNone()
     if not has_ids:
