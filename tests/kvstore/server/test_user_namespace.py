@@ -47,3 +47,13 @@ def test_nobody_is_an_ordinary_user_on_a_host(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(os, "geteuid", lambda: NOBODY)
     is_host = Path("/proc/self/uid_map").read_text().split() == ["0", "0", "4294967295"]
     assert is_own_uid(NOBODY) == is_host
+
+
+def test_node_that_may_not_read_its_uid_map_serves(tmp_path: Path) -> None:
+    (denied := tmp_path / "denied").touch(mode=0)
+    script = 'mount --bind "$0" /proc/$$/uid_map && exec setpriv --bounding-set=-all kvd "$@"'
+    address = f"unix://@{secrets.token_hex(8)}"
+    node = Kvd(tmp_path / "node", f"--listen={address}", "--listen=localhost")
+    node.program = ["unshare", "--mount", "sh", "-c", script, str(denied)]
+    with node:
+        assert kvctl("--timeout=60", "member", "list", server=address).returncode == 0
