@@ -15,6 +15,7 @@ from kvstore.client.environment import read_environment
 from kvstore.errors import InvalidRequestError
 from kvstore.server.options import parse
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY
+from rpcgen_py.cmdline import output_path
 from tests.docs.pages import blocks, page, section
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, run
 from tests.support.environment.network_namespaces import run_in_process
@@ -151,3 +152,8 @@ def test_recipe_under_watch_reads_the_watched_namespace(kvd: Kvd) -> None:
     recipe = recipe.replace("watch", f"watch --count=1 --rev={revision}")
     variables = {"KVCTL_SERVER": kvd.server, "KVCTL_TIMEOUT": "60"}
     assert run("sh", "-c", recipe, env=ENVIRONMENT | variables).stdout == "right\n"
+
+
+def test_intended_tilde_is_accepted_again_when_printed() -> None:
+    """A restore prints the commands that start its directory."""
+    assert output_path(str(output_path("./~/kv"))) == Path.cwd() / "~/kv"
