@@ -57,3 +57,11 @@ def test_node_that_may_not_read_its_uid_map_serves(tmp_path: Path) -> None:
     node.program = ["unshare", "--mount", "sh", "-c", script, str(denied)]
     with node:
         assert kvctl("--timeout=60", "member", "list", server=address).returncode == 0
+
+
+def test_nobody_is_no_operator_without_proc() -> None:
+    program = (
+        f"import os; from kvstore.service.policy import is_own_uid; os.geteuid = lambda: {NOBODY}; "
+        f"os.system('mount -t tmpfs none /proc'); print(is_own_uid({NOBODY}), is_own_uid(0))"
+    )
+    assert run("unshare", "--mount", "python", "-c", program).stdout == "False True\n"
