@@ -10,9 +10,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from rpcgen_py import TlsOptions
+from rpcgen_py.lowlevel import TlsContexts
 from rpcgen_py.runtime.auth.dh.keys import DhKeys, add_new_key
 from rpcgen_py.runtime.process import reloaded_files
 from rpcgen_py.runtime.process.reloaded_files import ReloadedFiles
+from tests.support.environment.certificates import authority
 from tests.support.environment.other_users import stranger
 from tests.support.plugins.machine import NOBODY
 
@@ -59,3 +62,11 @@ def test_interrupted_load_is_repeated(file: Path) -> None:
     with pytest.raises(KeyboardInterrupt):
         keys.current()
     assert keys.current() == "new"
+
+
+def test_text_between_certificates_is_ignored(tmp_path: Path) -> None:
+    (file := tmp_path / "ca").write_text(Path(authority().file).read_text())
+    contexts = TlsContexts(TlsOptions(ca=str(file)), server_side=False)
+    status = contexts.status()
+    file.write_text(f"# -----BEGIN CERTIFICATE-----\nMIIBx\n-----END\n{file.read_text()}")
+    assert contexts.status() == status
