@@ -45,7 +45,22 @@ def run_line(line: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("separator", ["=", "\n"])
 @pytest.mark.parametrize(
-    "value", ["/x  # fast", "/x\t#fast", "/x --policy=p", "/x \\", '"/x"', "'/x'", "$HOME/x"]
+    "value",
+    [
+        "/x  # fast",
+        "/x\t#fast",
+        "/x --policy=p",
+        "/x \\",
+        '"/x"',
+        "'/x'",
+        "$HOME/x",
+        "/srv/$USER",
+        "/kv-${HOST}",
+        "/x ; fast",
+        "/my\\ disk",
+        '/srv/"my disk"',
+        "`pwd`/x",
+    ],
 )
 def test_shell_syntax_is_a_value_only_on_the_command_line(value: str, separator: str) -> None:
     Path("options").write_text(f"--data-dir{separator}{value}\n")
@@ -92,6 +107,12 @@ def test_only_leading_tilde_is_refused(line: str) -> None:
         assert not any(Path().iterdir())
     for path in ("./~/kv", "kv~"):
         assert "full path" not in run_line(line.format(path)).stderr
+
+
+def test_error_in_options_file_shows_no_password() -> None:
+    Path("options").write_text("--engine=etcd://user:secret@host  # a comment\n")
+    error = run_line("kvd @options").stderr
+    assert ("--engine" in error, "secret" in error) == (True, False)
 
 
 def test_unused_variable_may_have_tilde() -> None:
