@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator
 from contextlib import chdir, contextmanager
 from itertools import combinations, product
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import Mock
 
 import pytest
 
@@ -77,3 +79,11 @@ def test_growth_admits_no_new_readers(has_acl: bool, is_member: bool) -> None:
         if has_acl and mask:
             assert (NAMED_USER,) in find_readers()
         FILE.unlink()
+
+
+def test_database_with_unmapped_group_grows(monkeypatch: pytest.MonkeyPatch) -> None:
+    with MappedDatabase(FILE, mode=0o640) as database:
+        os.chown(FILE, -1, OLD_GROUP)
+        monkeypatch.setattr(os, "fchown", Mock(side_effect=OSError(errno.EINVAL, "")))
+        database["key"] = bytes(FILE.stat().st_size)
+    assert FILE.stat().st_mode & 0o777 == 0o600
