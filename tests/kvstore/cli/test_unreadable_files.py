@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -15,28 +13,12 @@ from kvstore.cli.main import PROGRAM
 from kvstore.local_cluster.directory import ClusterDirectory
 from kvstore.server.data_dir import open_directory
 from kvstore.server.options import parse
-from kvstore.storage.directory import IDENTITY
+from kvstore.storage.directory import IDENTITY, DirectoryLock
 from tests.kvstore.cluster import KEY_FILE, Kvd, run
+from tests.support.environment.file_access import failing_stat
 from tests.support.environment.network_namespaces import command, run_in_process
+from tests.support.environment.other_users import stranger
 from tests.support.environment.ports import free_ports
-
-
-@contextmanager
-def failing_stat(file: Path) -> Iterator[None]:
-    """Let stat(2) fail for one file, and let `pathlib` hide that, as it does since Python 3.14."""
-    real_stat, real_path = os.stat, file.absolute()
-
-    def stat(path: Any, **options: Any) -> os.stat_result:
-        if isinstance(path, str | Path) and Path(path).absolute() == real_path:
-            raise OSError(errno.EIO, os.strerror(errno.EIO), str(path))
-        return real_stat(path, **options)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(os, "stat", stat)
-        patch.setattr(Path, "exists", os.path.exists)
-        patch.setattr(Path, "is_file", os.path.isfile)
-        patch.setattr(Path, "is_dir", os.path.isdir)
-        yield
 
 
 def read_files() -> dict[Path, bytes]:
@@ -88,3 +70,11 @@ def test_check_tells_missing_key_from_unreachable_one(tmp_path: Path) -> None:
     assert run(*words).returncode == 0
     (tmp_path / "directory").symlink_to("directory")
     assert f"the cluster key {tmp_path}/directory/key: Too many levels" in run(*words).stderr
+
+
+@pytest.mark.needs("other users")
+def test_unreadable_directory_is_not_reported_as_locked() -> None:
+    with TemporaryDirectory(dir="/tmp") as name:
+        Path(name).chmod(0o333)
+        with stranger(), pytest.raises(PermissionError):
+            DirectoryLock(Path(name))

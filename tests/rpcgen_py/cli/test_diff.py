@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from rpcgen_py.cli.main import PROGRAM
 from tests.rpcgen_py.cli.conftest import Run, write
+from tests.support.environment.file_access import failing_stat
+from tests.support.environment.network_namespaces import run_in_process
 
 OLD = """\
 #include "common.x"
@@ -292,3 +297,21 @@ def test_header_with_any_suffix_comes_from_revision(run: Run, include: str) -> N
     write({"n.inc": "#define N 5\n"})
     expected = "n.x:2:16: id: opaque<4> became opaque<5>\n"
     assert run("diff --against git:HEAD n.x")[:2] == (1, expected)
+
+
+@pytest.mark.usefixtures("repository")
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("diff --against=HEAD common.x", "api.x"),
+        ("compile common.x -o notes.py", "notes.py"),
+        ("wireshark api.x -o notes.lua", "notes.lua"),
+    ],
+)
+def test_file_that_cannot_be_examined_is_not_missing(line: str, name: str) -> None:
+    write({name: OLD})
+    with failing_stat(Path(name)):
+        result = run_in_process(PROGRAM.run, *line.split())
+    assert result.returncode != 0
+    assert os.strerror(errno.EIO) in result.stderr
+    assert Path(name).read_text() == OLD
