@@ -79,3 +79,13 @@ def test_owner_of_mount_is_not_trusted_in_shared_directory(
     directory = prepare(tmp_path, "chown -R OTHER parent; chmod 1777 parent")
     monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path / "parent")
     assert PROGRAM.run(["cluster", "stop", f"--dir={directory}"]) != 0
+
+
+@pytest.mark.needs("namespaces")
+def test_pid_of_another_container_gets_no_signal(tmp_path: Path) -> None:
+    (node,) = ClusterDirectory(tmp_path).create([1])
+    node.launch(["sleep", "60"])
+    stop = "kvctl", "cluster", "stop", f"--dir={tmp_path}"
+    assert "another container" in run("unshare", "--pid", "--fork", "--mount-proc", *stop).stderr
+    assert run("unshare", "--mount", *stop).returncode == 0
+    assert node.pid() is None
