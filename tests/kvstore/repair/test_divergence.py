@@ -57,7 +57,7 @@ CASES: dict[str, tuple[Writes, Writes, Writes, bool, str]] = {
     "created after a shared delete": ([PUT, DELETE], [PUT], [], True, "1 key changed"),
     "created after a shared compaction": ([COMPACT], [PUT], [], True, "1 key changed"),
     "created, and deleted later": ([], [PUT], [PUT, DELETE], False, "is kept: k"),
-    "created, and perhaps deleted": ([], [PUT], [PUT, DELETE, COMPACT], True, "revisions: k"),
+    "created, and perhaps deleted": ([], [PUT], [PUT, DELETE, COMPACT], True, "compared: k"),
     "changed before a compaction": ([PUT], [PUT], [COMPACT], True, "1 key changed"),
     "changed, and the delete is compacted": ([PUT], [PUT], [DELETE, COMPACT], False, "is kept: k"),
     "deleted": ([PUT], [DELETE, COMPACT], [], False, "1 key deleted: k"),
@@ -97,3 +97,18 @@ def test_lost_policy_is_recovered(tmp_path: Path, kvd: Kvd) -> None:
     kvd.ctl("policy", "set", file)
     kvd.ctl(f"--cluster-key-file={KEY_FILE}", "import", file)
     assert (kvd.ctl("policy", "show"), kvd.ctl("get", "k")) == (policy.encode(), b"secret\n")
+
+
+def test_key_that_a_third_history_may_have_deleted_is_named(tmp_path: Path) -> None:
+    histories: dict[int, Writes] = {2: [PUT], 3: [PUT, DELETE], 4: []}
+    files = [write_backup(tmp_path / str(term), [], own, term) for term, own in histories.items()]
+    result = kvctl("repair", *map(str, files), "--export=-")
+    assert b"cannot be compared: k" in result.stderr
+    assert json.loads(result.stdout.splitlines()[1])["key"] == "k"
+
+
+def test_single_source_does_not_replace_an_export(tmp_path: Path) -> None:
+    export(tmp_path, [], [PUT], [])
+    content = (file := tmp_path / "lost.jsonl").read_text()
+    result = run_in_process(PROGRAM.run, "repair", tmp_path / "older", f"--export={file}")
+    assert (result.returncode, file.read_text()) == (2, content)
