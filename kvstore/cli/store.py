@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -14,6 +15,7 @@ from kvstore.client.call_runner import OPEN_SESSION
 from kvstore.client.flow import LINEARIZABLE
 from kvstore.client.outages import NO_RETRY, retry_after_outages
 from kvstore.client.validation import key_range
+from kvstore.errors import DeadlineExceededError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -70,11 +72,21 @@ class LowLevelStore(Store):
             operation, has_more = replace(operation, page=page.next), page.more
 
     def past_events(self, key: bytes, start: int, end: int) -> Iterator[Event]:
-        """Yield the changes of a key from revision `start` to `end`, and possibly later ones."""
+        """Yield the changes of a key from revision `start` to `end`, and possibly later ones.
+
+        Raises `DeadlineExceededError` if the node makes no progress for `timeout` seconds.
+        """
         from kvstore.client.watch_cursor import WatchCursor
 
         cursor = WatchCursor([key_range(key)], revision=start)
+        revision, deadline = start, time.monotonic() + self.timeout
         while cursor.revision <= end:
+            if cursor.revision > revision:
+                revision, deadline = cursor.revision, time.monotonic() + self.timeout
+            elif time.monotonic() > deadline:  # an old etcd does not report other programs' writes
+                raise DeadlineExceededError(
+                    f"cannot see beyond revision {revision - 1}; put any key, and retry"
+                )
             yield from self._driver.drive(
                 cursor.poll(self._driver.runner, wait=0.0, timeout=self.timeout)
             )
