@@ -39,11 +39,7 @@ def generate(unit: ir.Unit, name: str) -> str:
     """
     module = unit.modules[name]
     tables = _Tables(unit)
-    programs = [
-        tables.program(definition)
-        for definition in module.definitions
-        if isinstance(definition, ir.Program)
-    ]
+    programs = [tables.program(program) for program in _programs(module)]
     if not programs:
         raise ValueError(f"{module.source} declares no program, so there are no messages to show")
     if _count_fields(unit, module) > _MAX_FIELDS:
@@ -65,9 +61,7 @@ def generate(unit: ir.Unit, name: str) -> str:
 
 def unrecognized_version_warnings(unit: ir.Unit, name: str) -> Iterator[str]:
     """Yield a warning for each version whose messages Wireshark does not recognize."""
-    for program in unit.modules[name].definitions:
-        if not isinstance(program, ir.Program):
-            continue
+    for program in _programs(unit.modules[name]):
         for version in program.versions:
             if version.number > _MAX_VERSION:
                 yield (
@@ -76,13 +70,14 @@ def unrecognized_version_warnings(unit: ir.Unit, name: str) -> Iterator[str]:
                 )
 
 
+def _programs(module: ir.Module) -> list[ir.Program]:
+    return [definition for definition in module.definitions if isinstance(definition, ir.Program)]
+
+
 def _count_fields(unit: ir.Unit, module: ir.Module) -> int:
     """Count the parts of all arguments and results. A type counts once per use."""
     counts: dict[ir.Ref, int] = {}
-    programs = (
-        definition for definition in module.definitions if isinstance(definition, ir.Program)
-    )
-    return sum(_count_parts(unit, program, counts) for program in programs)
+    return sum(_count_parts(unit, program, counts) for program in _programs(module))
 
 
 def _count_parts(unit: ir.Unit, definition: ir.Definition, counts: dict[ir.Ref, int]) -> int:
@@ -207,15 +202,12 @@ class _Tables:
     def _field(self, field: ir.Field) -> Data:
         return [field.name, self._type(field.type)]
 
+    def _arm(self, arm: ir.Arm) -> Data:
+        return False if arm.field is None else self._field(arm.field)
+
     def _union(self, union: ir.Union) -> Data:
-        arms = {
-            case.value: False if arm.field is None else self._field(arm.field)
-            for arm in union.arms
-            for case in arm.cases
-        }
-        default: list[Data] = []
-        if union.default is not None:
-            default = [False if union.default.field is None else self._field(union.default.field)]
+        arms = {case.value: self._arm(arm) for arm in union.arms for case in arm.cases}
+        default = [] if union.default is None else [self._arm(union.default)]
         return ["union", [union.discriminant.name, self._discriminant(union)], arms, *default]
 
     def _discriminant(self, union: ir.Union) -> Data:
