@@ -66,17 +66,16 @@ def _find_matches(unit: ir.Unit, name: str) -> list[QualifiedProcedure]:
     parts = name.split(".")
     if len(parts) > 3:
         raise LookupError(f"{name}: expected PROC, VERS.PROC or PROG.VERS.PROC")
-    pattern = [*[None] * (3 - len(parts)), *parts]
     return [
         procedure
         for procedure in procedures(unit)
-        if all(map(_has_name_or_number, procedure.parts(), pattern))
+        if all(map(_has_name_or_number, reversed(procedure.parts()), reversed(parts)))
     ]
 
 
-def _has_name_or_number(definition: Part, text: str | None) -> bool:
-    """Return whether the text is the definition's name or number. None matches all definitions."""
-    if text is None or text == definition.name:
+def _has_name_or_number(definition: Part, text: str) -> bool:
+    """Return whether the text is the definition's name or number."""
+    if text == definition.name:
         return True
     try:
         return int(text, 0) == definition.number
