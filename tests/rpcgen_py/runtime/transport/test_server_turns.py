@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import ssl
 from collections.abc import Iterator
@@ -114,6 +115,10 @@ def test_slow_decoding_does_not_stall_loop(
             start, data[peer] = SHAPES.get(shape) or random.choice([*SHAPES.values()])
             counts[peer] = (start + data[peer]).count(b"slow")
             peer.sendall(start)
+            # The rest is sent from the server's own loop, which must not have to wait for room.
+            poller = select.poll()
+            poller.register(peer, select.POLLOUT)
+            assert poller.poll(60_000)
         assert server.loop.run(send_together(clock, data, sum(counts.values()))) <= MAX_STALL
         for peer, count in counts.items():
             peer.sendall(request(ECHO, xid=2))
