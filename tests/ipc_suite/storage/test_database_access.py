@@ -1,4 +1,4 @@
-"""Who may read a mapped database after its file was replaced, as the kernel judges it."""
+"""The permissions of a mapped database after it grows, checked with access(2)."""
 
 from __future__ import annotations
 
