@@ -18,6 +18,7 @@ HERE = Path(__file__).parent
 SOURCES = HERE / "c"
 PROJECT = HERE.parents[1]
 HEADERS = Path("/usr/include/tirpc")
+STRICT_WARNINGS = ("-Wall", "-Wextra", "-Werror", "-Wno-cast-function-type")
 
 STYLES = {"plain": ([], []), "-N -M": (["-N", "-M", "-DTORTURE_SEVERAL_ARGUMENTS"], ["-DBY_VALUE"])}
 """Options of rpcgen for two styles of stubs, and the macros that C sources need for each."""
@@ -172,8 +173,7 @@ class CBuilder:
         generated = [f"{interface}_xdr.c", f"{interface}_rpcgen.c"]
         gcc = ["gcc", "-O1", f"-I{directory}", f"-I{SOURCES}", f"-I{HEADERS}", *self._defines]
         run([*gcc, "-w", "-c", *generated], directory)
-        strict = ["-Wall", "-Wextra", "-Werror", "-Wno-cast-function-type"]
-        run([*gcc, *strict, "-c", *(str(SOURCES / name) for name in sources)], directory)
+        run([*gcc, *STRICT_WARNINGS, "-c", *(str(SOURCES / name) for name in sources)], directory)
         objects = sorted(path.name for path in directory.glob("*.o"))
         run(["gcc", "-O1", "-o", kind, *objects, "-ltirpc"], directory)
         return program

@@ -1,4 +1,4 @@
-"""Modules that our compiler generates from the `.x` files of real services."""
+"""Modules that our compiler generates from the `.x` files of real services, and the C peers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 from rpcgen_py.compiler.codegen.generate_module import generate
 from rpcgen_py.compiler.frontend import load
 from tests.rpcgen_py.compiler.compiling import import_modules, new_package
+from tests.services import c_peers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -44,3 +45,21 @@ def compile_file(
 @pytest.fixture(scope="session")
 def nfs3(compile_file: Callable[[Path], ModuleType]) -> ModuleType:
     return compile_file(INTERFACES / "nfs3.x")
+
+
+@pytest.fixture(scope="session")
+def sec(compile_file: Callable[[Path], ModuleType]) -> ModuleType:
+    """Return the module generated from sec.x, the interface of the C peers."""
+    return compile_file(c_peers.INTERFACE)
+
+
+@pytest.fixture(scope="session")
+def sec_client(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the program built from c/sec_client.c."""
+    return c_peers.build_tirpc_peer("client", tmp_path_factory.mktemp("sec_client"))
+
+
+@pytest.fixture(scope="session")
+def sec_server(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the program built from c/sec_server.c."""
+    return c_peers.build_tirpc_peer("server", tmp_path_factory.mktemp("sec_server"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,8 +16,9 @@ from msgspec.structs import replace
 from rpcgen_py import Kerberos, KerberosServer
 from rpcgen_py.runtime.errors import ProcedureUnavailableError
 from tests.rpcgen_py.runtime.transport.harness import CLIENTS, SERVERS, connecting, new_server
+from tests.services.c_peers import run_client, running_server
 from tests.support.environment.kerberos_realm import ALICE, SCRIPT, Realm, require_kerberos
-from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
+from tests.support.environment.network_namespaces import PrivateHost, command
 from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.slow
@@ -28,26 +30,8 @@ CALC = "calc@localhost"
 RPCSEC_GSS = 6
 
 
-@pytest.fixture(scope="module")
-def programs(security_lab: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build a client and a server with libtirpc, and return their directory."""
-    directory = tmp_path_factory.mktemp("programs")
-    targets = [f"B={directory}", f"{directory}/client", f"{directory}/server"]
-    make = subprocess.run(
-        ["make", "-C", security_lab, *targets], capture_output=True, text=True, check=False
-    )
-    assert not make.returncode, make.stderr
-    return directory
-
-
-@pytest.fixture(scope="module")
-def sec(security_lab: Path, compile_file: Callable[[Path], Any]) -> Any:
-    """Return the module generated from sec.x, the interface of the libtirpc programs."""
-    return compile_file(security_lab / "sec.x")
-
-
 @pytest.mark.parametrize("kind", SERVERS)
-def test_libtirpc_client_calls_server(realm: Realm, programs: Path, sec: Any, kind: str) -> None:
+def test_libtirpc_client_calls_server(realm: Realm, sec_client: Path, sec: Any, kind: str) -> None:
     class Service(sec.SECVERSServer):  # type: ignore[misc,name-defined]
         def ADD(self, arg: Any, context: Any) -> int:
             return int(arg.a + arg.b)
@@ -56,7 +40,7 @@ def test_libtirpc_client_calls_server(realm: Realm, programs: Path, sec: Any, ki
             return arg
 
         def WHOAMI(self, context: Any) -> Any:
-            return sec.who(context.identity.principal, context.identity.flavor, service=0, uid=0)
+            return sec.who(context.identity.principal, context.identity.flavor, service=0)
 
     with new_server(kind, flavors=[KerberosServer()]) as server:
         server.add(Service())
@@ -65,27 +49,16 @@ def test_libtirpc_client_calls_server(realm: Realm, programs: Path, sec: Any, ki
         server.start()
         for transport in ("tcp", "udp"):
             for protection in PROTECTIONS:
-                client = subprocess.run(
-                    [programs / "client", str(port), protection, CALC, transport],
-                    capture_output=True,
-                    text=True,
-                    check=False,
-                )
-                caller = f"principal={ALICE} flavor={RPCSEC_GSS} service=0"
-                expected = f"{protection}: 40+2=42 echo=5001 {caller}\n"
-                assert (client.stdout, client.stderr) == (expected, "")
+                output = run_client(sec_client, port, transport, protection, CALC)
+                assert output == f"40+2=42 echo=5001 principal={ALICE} flavor={RPCSEC_GSS}\n"
 
 
 @pytest.fixture(scope="module")
-def tirpc_server(realm: Realm, programs: Path) -> Iterator[int]:
+def tirpc_server(realm: Realm, sec_server: Path) -> Iterator[int]:
     """Run the libtirpc server, and yield its port."""
     port = free_ports(1)[0]
-    process = subprocess.Popen(
-        [programs / "server", str(port), CALC], stdout=subprocess.PIPE, text=True
-    )
-    assert first_line(process.stdout) == f"ready {port}"
-    yield port
-    stop(process)
+    with running_server(sec_server, port, CALC):
+        yield port
 
 
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
@@ -233,6 +206,7 @@ def test_client_calls_kadmind(host: Host) -> None:
         assert host.call(*options, HERE / "kadm.x", "IPROP_GET_UPDATES", NO_UPDATE)
 
 
+@pytest.mark.skipif(shutil.which("ganesha.nfsd") is None, reason="needs ganesha.nfsd")
 def test_client_calls_ganesha(host: Host) -> None:
     configuration = host.configure("ganesha.conf", GANESHA)
     files = ("-f", configuration, "-L", host.directory / "log", "-p", host.directory / "pid")

@@ -1,100 +1,51 @@
-"""RPC-with-TLS with OpenSSL, GnuTLS and libtirpc, through the programs in `--security-lab=DIR`."""
+"""RPC-with-TLS with OpenSSL, GnuTLS and libtirpc."""
 
 from __future__ import annotations
 
-import os
 import shutil
+import signal
 import subprocess
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import ModuleType
-from typing import Any, NamedTuple
+from subprocess import PIPE
+from typing import Any
 
 import pytest
 
-from rpcgen_py import Context, TlsOptions
+from rpcgen_py import Context
 from tests.rpcgen_py.runtime.transport.harness import CLIENTS, SERVERS, connecting, hosting
-from tests.support.environment.network_namespaces import first_line, stop
+from tests.rpcgen_py.runtime.wire.messages import LAST, auth, call, record
+from tests.services.c_peers import build_tls_proxy, run_client, running_server
+from tests.support.environment.certificates import authority
 from tests.support.environment.ports import free_ports
 
+pytestmark = pytest.mark.slow
 
-class SecurityPrograms(NamedTuple):
-    """The programs in `--security-lab=DIR`: their sources, and the directory with the binaries."""
+ALICE = "CN=alice,O=Example"
+"""The subject of the client's certificate."""
 
-    source: Path
-    directory: Path
-    environment: dict[str, str]
-
-    def certificate(self, name: str) -> TlsOptions:
-        """Return TLS options with the certificate `name`, such as "localhost"."""
-        pem = str(self.directory / f"{name}.pem")
-        return TlsOptions(ca=str(self.directory / "ca.pem"), cert=pem)
-
-    def run(self, *command: str | Path, **environment: str) -> str:
-        """Run a program, and return its output."""
-        process = subprocess.run(
-            list(map(str, command)),
-            env=self.environment | environment,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        assert process.returncode == 0, process.stdout
-        return process.stdout
-
-    @contextmanager
-    def running(self, *command: str | Path, **environment: str) -> Iterator[subprocess.Popen[str]]:
-        """Run a server, and wait until it prints "ready"."""
-        process = subprocess.Popen(
-            list(map(str, command)),
-            env=self.environment | environment,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        try:
-            assert first_line(process.stdout).startswith("ready")
-            yield process
-        finally:
-            stop(process)
-
-    @contextmanager
-    def proxy(self, side: str, to: int, certificate: str) -> Iterator[int]:
-        """Run an OpenSSL proxy for a server or a client, and yield its port."""
-        (port,) = free_ports(1)
-        command = [self.directory / "bin/tlsfront", side, port, to]
-        certificates = [self.directory / f"{certificate}.pem", self.directory / "ca.pem"]
-        with self.running(*map(str, [*command, *certificates])):
-            yield port
+AUTH_NONE, AUTH_TLS = 0, 7
+PROGRAM, VERSION = 0x20004444, 1
 
 
 @pytest.fixture(scope="module")
-def programs(security_lab: Path, tmp_path_factory: pytest.TempPathFactory) -> SecurityPrograms:
-    if not Path("/usr/include/gssapi/gssapi.h").exists() or shutil.which("rpcgen") is None:
-        pytest.skip("needs libtirpc-dev, rpcsvc-proto, libkrb5-dev and libssl-dev")
-    directory = tmp_path_factory.mktemp("kit")
-    ports = ("KDC_PORT", "KADM_PORT", "KPW_PORT", "IPROP_PORT")
-    environment = dict(zip(ports, map(str, free_ports(len(ports))), strict=True))
-    programs = SecurityPrograms(
-        security_lab, directory, os.environ | environment | {"K": str(directory)}
-    )
-    programs.run("make", "-C", security_lab, f"B={directory / 'bin'}")
-    programs.run(security_lab / "certs.sh")
-    return programs
-
-
-@pytest.fixture(scope="module")
-def program(security_lab: Path, compile_file: Callable[[Path], ModuleType]) -> ModuleType:
-    """Return the module that is generated from sec.x, the interface of these programs."""
-    return compile_file(security_lab / "sec.x")
+def tls_proxy(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build_tls_proxy(tmp_path_factory.mktemp("tls_proxy"))
 
 
 @contextmanager
-def our_server(kind: str, program: ModuleType, tls: TlsOptions) -> Iterator[int]:
-    base: Any = program.SECVERSServer if kind == "threads" else program.SECVERSAsyncServer
+def proxying(tls_proxy: Path, role: str, target_port: int) -> Iterator[int]:
+    """Run the OpenSSL proxy for a C client or a C server, and yield its port."""
+    (port,) = free_ports(1)
+    tls = authority().server if role == "server" else authority().client
+    with running_server(tls_proxy, role, port, target_port, tls.cert, tls.key, tls.ca):
+        yield port
+
+
+@contextmanager
+def our_server(kind: str, sec: Any) -> Iterator[int]:
+    base: Any = sec.SECVERSServer if kind == "threads" else sec.SECVERSAsyncServer
 
     class Handler(base):
         def ADD(self, arg: Any, context: Context) -> int:
@@ -104,67 +55,77 @@ def our_server(kind: str, program: ModuleType, tls: TlsOptions) -> Iterator[int]
             return arg
 
         def WHOAMI(self, context: Context) -> Any:
-            return program.who(context.peer.certificate, context.identity.flavor, service=0, uid=0)
+            return sec.who(context.peer.certificate, context.identity.flavor, service=0)
 
-    with hosting(Handler(), kind=kind, tls=tls) as address:
+    with hosting(Handler(), kind=kind, tls=authority().server) as address:
         yield address.port
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", SERVERS)
 def test_c_client_calls_server_over_tls(
-    programs: SecurityPrograms, program: ModuleType, kind: str
+    sec_client: Path, tls_proxy: Path, sec: Any, kind: str
 ) -> None:
-    with (
-        our_server(kind, program, programs.certificate("localhost")) as port,
-        programs.proxy("client", to=port, certificate="client") as proxy_port,
-    ):
-        output = programs.run(
-            programs.directory / "bin/client", str(proxy_port), "none", AUTH_TLS="1"
-        )
-    assert "AUTH_TLS probe: RPC: Success" in output
-    assert "40+2=42 echo=5001 principal=CN=client" in output
+    with our_server(kind, sec) as port, proxying(tls_proxy, "client", port) as proxy_port:
+        output = run_client(sec_client, proxy_port, "tcp", "tls")
+    assert output == f"40+2=42 echo=5001 principal={ALICE} flavor={AUTH_NONE}\n"
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(shutil.which("gnutls-cli") is None, reason="needs gnutls-bin")
-@pytest.mark.parametrize("kind", SERVERS)
-def test_gnutls_client_calls_server(
-    programs: SecurityPrograms, program: ModuleType, kind: str
-) -> None:
-    with our_server(kind, program, programs.certificate("localhost")) as port:
-        output = programs.run(sys.executable, programs.source / "gnutls-client.py", str(port))
-    assert "40+2 = 42" in output
-    assert "CN=client" in output
-
-
-@pytest.fixture(scope="module")
-def c_server(programs: SecurityPrograms) -> Iterator[int]:
-    """Run the C server, which needs a Kerberos key, and yield its port."""
-    if shutil.which("krb5kdc", path=f"{os.environ['PATH']}:/usr/sbin") is None:
-        pytest.skip("needs krb5-kdc, krb5-admin-server and krb5-user")
-    (port,) = free_ports(1)
-    programs.run(programs.source / "kdc.sh", "start")
-    try:
-        script = f". {programs.source}/env.sh; exec $K/bin/server {port}"
-        with programs.running("bash", "-c", script, AUTH_TLS="1"):
-            yield port
-    finally:
-        programs.run(programs.source / "kdc.sh", "stop")
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", CLIENTS)
 def test_client_calls_c_server_over_tls(
-    programs: SecurityPrograms, program: ModuleType, c_server: int, kind: str
+    sec_server: Path, tls_proxy: Path, sec: Any, kind: str
 ) -> None:
-    add = program.SECVERS.ADD
+    add, echo = sec.SECVERS.ADD, sec.SECVERS.ECHO
+    (port,) = free_ports(1)
     with (
-        programs.proxy("server", to=c_server, certificate="localhost") as port,
-        connecting(kind, f"tcp://localhost:{port}", tls=programs.certificate("client")) as client,
+        running_server(sec_server, port, "tls"),
+        proxying(tls_proxy, "server", port) as proxy_port,
+        connecting(kind, f"tcp://localhost:{proxy_port}", tls=authority().client) as client,
     ):
-        assert client.call(add, add.pack_args(program.pair(40, 2))) == 42
-        assert (
-            len(client.call(program.SECVERS.ECHO, program.SECVERS.ECHO.pack_args(bytes(50_000))))
-            == 50_000
-        )
+        assert client.call(add, add.pack_args(sec.pair(40, 2))) == 42
+        assert client.call(echo, echo.pack_args(bytes(50_000))) == bytes(50_000)
+
+
+@contextmanager
+def gnutls_client(port: int) -> Iterator[subprocess.Popen[bytes]]:
+    """Connect gnutls-cli to a server. It relays plain text until SIGALRM tells it to start TLS."""
+    tls = authority().client
+    command = [
+        "gnutls-cli",
+        "--starttls",
+        "--alpn=sunrpc",
+        "--priority=NORMAL:-VERS-ALL:+VERS-TLS1.3",
+        f"--x509cafile={tls.ca}",
+        f"--x509certfile={tls.cert}",
+        f"--x509keyfile={tls.key}",
+        "--logfile=/dev/null",  # so that stdout has only the server's data
+        f"--port={port}",
+        "localhost",
+    ]
+    with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def call_through(gnutls: Any, procedure: int, args: bytes = b"", flavor: int = AUTH_NONE) -> bytes:
+    """Send a call through gnutls-cli, and return the whole reply."""
+    gnutls.stdin.write(record(call(PROGRAM, VERSION, procedure, args, credential=auth(flavor))))
+    gnutls.stdin.flush()
+    mark = gnutls.stdout.read(4)
+    assert mark, gnutls.stderr.read()
+    return gnutls.stdout.read(int.from_bytes(mark) & ~LAST)
+
+
+@pytest.mark.skipif(shutil.which("gnutls-cli") is None, reason="needs gnutls-bin")
+@pytest.mark.parametrize("kind", SERVERS)
+def test_gnutls_client_calls_server(sec: Any, kind: str) -> None:
+    add, whoami = sec.SECVERS.ADD, sec.SECVERS.WHOAMI
+    with our_server(kind, sec) as port, gnutls_client(port) as gnutls:
+        assert b"STARTTLS" in call_through(gnutls, procedure=0, flavor=AUTH_TLS)
+        gnutls.send_signal(signal.SIGALRM)
+        # Until this line appears, gnutls-cli could still send the next call as plain text.
+        assert any(b"Starting TLS handshake" in line for line in gnutls.stderr)
+        reply = call_through(gnutls, add.number, add.pack_args(sec.pair(40, 2)))
+        assert int.from_bytes(reply[-4:]) == 42
+        assert ALICE.encode() in call_through(gnutls, whoami.number)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -45,6 +44,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO
 from tests.rpcgen_py.runtime.wire.messages import auth as packed_auth
+from tests.services.c_peers import build_dh_peer, run_client
 from tests.support.environment.network_namespaces import first_line, run_in_process
 from tests.support.environment.ports import free_ports
 
@@ -168,20 +168,12 @@ class GlibcPeer(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def glibc_peer(security_lab: Path, tmp_path_factory: pytest.TempPathFactory) -> GlibcPeer:
-    """Build the C program in --security-lab, and create keys for the netname that glibc uses."""
-    if not (shutil.which("gcc") and shutil.which("make") and Path("/usr/include/openssl").is_dir()):
-        pytest.skip("needs gcc, make and libssl-dev")
+def glibc_peer(tmp_path_factory: pytest.TempPathFactory) -> GlibcPeer:
+    """Build the C program, and create keys for the netname that glibc uses."""
     directory = tmp_path_factory.mktemp("glibc")
-    make = ["make", "-C", str(security_lab), "dhpartner", f"B={directory}"]
-    subprocess.run(make, check=True, capture_output=True)
-    program, public = directory / "dh", directory / "public"
+    program, public = build_dh_peer(directory), directory / "public"
     environment = os.environ | {"LD_LIBRARY_PATH": str(directory), "DH_KEYS": str(public)}
-    (port,) = free_ports(1)
-    any_key = "1"  # the program only has to print its netname
-    command = [program, "client", str(port), any_key, CALC]
-    process = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    netname = re.findall("^I am (.*)", process.stderr)[0]
+    netname = run_client(program, "netname").strip()
     lines = [add_new_key(directory / "c", netname), add_new_key(directory / "local", CALC)]
     public.write_text("\n".join(lines))
     c_keys, local_keys = DhKeys.read(directory / "c"), DhKeys.read(directory / "local")
@@ -216,16 +208,14 @@ def test_glibc_client_calls_server(glibc_peer: GlibcPeer, kind: str) -> None:
         port = server.listen(TCP).port
         server.start()
         client = subprocess.run(
-            glibc_peer.command("client", port, CALC, "3"),
+            glibc_peer.command("client", port, CALC),
             env=glibc_peer.environment,
             capture_output=True,
             text=True,
             check=False,
             timeout=60,
         )
-    assert client.stdout.splitlines() == [
-        f"40+{number}={40 + number} (RPC: Success)" for number in range(3)
-    ]
+    assert client.stdout.splitlines() == ["40+0=40", "40+1=41", "40+2=42"], client.stderr
 
 
 BOB = "unix.1001@example.com"
