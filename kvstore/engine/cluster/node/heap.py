@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import ctypes
 import gc
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.memory import Share
 
 if TYPE_CHECKING:
+    from kvstore.engine.cluster.node.sent_snapshots import DiskExecutor
     from kvstore.mvcc.state_machine import StateMachine
 
 TRIM_INTERVAL_NS: Final = 1_000_000_000
-"""Minimum time between calls to `MallocTrimmer.release`."""
+"""Minimum time between calls of malloc_trim(3)."""
 MIN_TRIMMED_BYTES: Final = 16 << 20
 """Bytes that must be written or removed before it is worthwhile to return memory."""
 # Parameters of mallopt(3), numbered as in glibc's malloc.h, and the values to set.
@@ -22,7 +24,7 @@ _MIN_MAPPED_BYTES: Final = 8 << 20
 Without a fixed value, glibc raises this limit over time."""
 _M_TRIM_THRESHOLD: Final = -1
 _MAX_FREE_BYTES: Final = 64 << 20
-"""Free bytes that glibc keeps until `release` is called. If it returned them earlier, a node with
+"""Free bytes that glibc keeps until the next trim. If it returned them earlier, a node with
 large values would spend half of its CPU time on getting the same pages back from the kernel."""
 
 
@@ -34,8 +36,9 @@ class MallocTrimmer:
     written or removed, and again a second later.
     """
 
-    def __init__(self) -> None:
-        """Configure the allocator of this process."""
+    def __init__(self, worker: DiskExecutor) -> None:
+        """Configure the allocator of this process. `worker` trims outside the event loop."""
+        self._worker = worker
         library = ctypes.CDLL(None)
         self._trim = getattr(library, "malloc_trim", None)
         if self._trim is not None:
@@ -46,30 +49,29 @@ class MallocTrimmer:
         self._must_repeat = False
         """True if the next check returns memory even if little was written since the last one."""
 
-    def is_due(self, now: int, processed_bytes: int, *, is_short: bool) -> bool:
-        """Return whether to call `release`. `now` is in nanoseconds.
+    def tick(self, now: int, state_machine: StateMachine, *, is_short: bool) -> None:
+        """Return free memory if that is worthwhile. `now` is in nanoseconds.
 
-        `processed_bytes` is the number of bytes written and removed so far. If `is_short`, memory
-        is low, so all freed memory should be returned: the kernel counts it as used.
+        If `is_short`, memory is low, so all freed memory is returned: the kernel counts it as used.
         """
         if self._trim is None or now - self._checked_at < TRIM_INTERVAL_NS:
-            return False
+            return
         self._checked_at = now
+        # Everything that was written and is no longer in the data was removed.
+        removed_bytes = state_machine.written_bytes - state_machine.data_bytes
+        processed_bytes = state_machine.written_bytes + removed_bytes
         # The count can decrease when a snapshot replaces the state.
         has_large_changes = abs(processed_bytes - self._processed_bytes) >= MIN_TRIMMED_BYTES
-        is_due = has_large_changes or self._must_repeat or is_short
-        if is_due:
+        if has_large_changes or self._must_repeat or is_short:
             self._processed_bytes, self._must_repeat = processed_bytes, has_large_changes
-        return is_due
-
-    def release(self) -> None:
-        """Return free memory. This blocks allocation in other threads for up to 1 ms per MB."""
-        if self._trim is not None:
-            self._trim(0)
+            # This blocks allocation in other threads for up to 1 ms per MB.
+            self._worker.run(partial(self._trim, 0), lambda *_: None)
 
 
 MAX_YOUNG_KEYS: Final = 20_000
 """Number of new keys that Python's garbage collector may visit in one pause."""
+_COUNT_INTERVAL_NS: Final = 250_000_000
+"""Time between counts of the keys. A count visits every namespace."""
 
 
 class KeyPromoter:
@@ -83,9 +85,16 @@ class KeyPromoter:
     def __init__(self) -> None:
         self._state_machine: StateMachine | None = None
         self._old_keys = 0
+        self._counted_at = 0
+
+    def tick(self, now: int, state_machine: StateMachine) -> None:
+        """Call `promote` several times a second. `now` is in nanoseconds."""
+        if now - self._counted_at >= _COUNT_INTERVAL_NS:
+            self._counted_at = now
+            self.promote(state_machine)
 
     def promote(self, state_machine: StateMachine) -> None:
-        """Promote the keys if many are new. Call this several times a second."""
+        """Promote the keys if many are new."""
         keys = state_machine.keys
         is_loaded = state_machine is not self._state_machine
         self._state_machine = state_machine
