@@ -68,11 +68,6 @@ class DuplicateRequestCache:
     def __len__(self) -> int:
         return len(self._running) + len(self._finished)
 
-    @property
-    def reply_bytes(self) -> int:
-        """The total size of the stored replies in bytes."""
-        return self._bytes
-
     def begin(self, key: Key, now: float) -> CallDisposition | bytes:
         """Return what to do with a received call: RUN, DROP, or the reply to send again."""
         self._forget_old(now - self._max_age)

@@ -72,7 +72,7 @@ class Calls(RuleBasedStateMachine):
     @invariant()
     def respects_limits(self) -> None:
         assert len(self.cache) == len(self.running) + len(self.finished) <= 2 * MAX_CALLS
-        assert self.cache.reply_bytes == self.reply_size() <= MAX_BYTES
+        assert self.cache._bytes == self.reply_size() <= MAX_BYTES  # noqa: SLF001
 
 
 TestCalls = Calls.TestCase
