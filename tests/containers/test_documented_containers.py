@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.containers.containers import Containers, build_kvd, docker, missing_requirement, running
-from tests.docs.pages import PATH, README, Terminal, page, run, section, steps
+from tests.docs.pages import PATH, PROJECT, README, Terminal, page, run, section, steps
+from tests.docs.readme import with_documented_figures
 from tests.kvstore.cluster import kvctl, within
 
 pytestmark = pytest.mark.slow
@@ -39,8 +40,12 @@ def test_commands_of_readme(tmp_path: Path, new_image: str) -> None:
     )
     try:
         with Terminal(["bash"], os.environ | {"PATH": PATH, "HOME": str(tmp_path)}) as terminal:
+            terminal.type(f"cd {shlex.quote(str(PROJECT))}")
             for step in steps(text):
-                terminal.follow(step)
+                code, output = terminal.type(step.command)
+                assert code == 0, "\n".join((step.command, *output))
+                if step.expected_output:
+                    assert list(map(with_documented_figures, output)) == step.expected_output
         assert containers.remaining_objects() == []
     except AssertionError as error:
         error.add_note(containers.compose("logs", "--timestamps"))
