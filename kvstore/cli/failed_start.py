@@ -14,18 +14,21 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Sequence
+    from collections.abc import Callable, Mapping, Sequence
+
+    from rpcgen_py.cmdline import Subcommand
 
 _STDOUT: Final = 1
 
-_OPTION_BEFORE_VALUE: Final = re.compile(r"-\w|--(?!tls$|raw$)[\w-]+")
-"""Matches an option whose value is the next word: any general option but --tls and --raw."""
+_OPTION_BEFORE_VALUE: Final = re.compile(r"-\w|--(?!tls$|raw$|json$)[\w-]+")
+"""Matches an option whose value is the next word: any general option that is not a flag."""
 
 
-def is_cluster_start(words: Sequence[str], commands: Container[str]) -> bool:
+def is_cluster_start(words: Sequence[str], commands: Mapping[str, Subcommand]) -> bool:
     """Return whether a command line is meant as `cluster start`, even if it cannot be parsed."""
+    names = {word for name, command in commands.items() for word in (name, *command.aliases)}
     for index, word in enumerate(words):
-        if word in commands and not (index and _OPTION_BEFORE_VALUE.fullmatch(words[index - 1])):
+        if word in names and not (index and _OPTION_BEFORE_VALUE.fullmatch(words[index - 1])):
             next_word = words[index + 1 : index + 2]
             return word == "cluster" and {"status", "stop", "wipe", "logs"}.isdisjoint(next_word)
     return "start" in words
