@@ -10,8 +10,6 @@ import pytest
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import python
 
-pytestmark = pytest.mark.core
-
 BLOCK_IMPORTS = """
 import asyncio, sys
 import kvstore
@@ -59,7 +57,41 @@ asyncio.run(main())
 }
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("library", PROGRAMS)
 def test_open_store_imports_no_modules(cluster: Cluster, library: str) -> None:
     process = python(BLOCK_IMPORTS + PROGRAMS[library], cluster.servers)
     assert (process.returncode, process.stderr) == (0, "")
+
+
+INVALID_DATA = """
+import resource
+from kvstore._generated import kv
+
+with kvstore.connect(sys.argv[1]) as store:
+    store.put("k", "v")
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    {obstacle}
+    for fail in lambda: store.get("k", revision=2**64), lambda: kv.unpack_kv_get_reply(b"", 0, 0):
+        try:
+            fail()
+        except Exception as error:
+            print(type(error).__name__, error)
+    resource.setrlimit(resource.RLIMIT_NOFILE, limits)  # glibc opens a library to end a thread
+"""
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [
+        "sys.meta_path.insert(0, ImportBlocker())",
+        "resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))",
+    ],
+)
+def test_errors_keep_their_class_if_imports_fail(cluster: Cluster, obstacle: str) -> None:
+    process = python(BLOCK_IMPORTS + INVALID_DATA.format(obstacle=obstacle), cluster.servers)
+    assert (process.returncode, process.stderr) == (0, "")
+    assert [line.partition(":")[0] for line in process.stdout.splitlines()] == [
+        "InvalidRequestError not encodable as kv_get_args",
+        "IncompleteDataError not decodable as kv_get_reply",
+    ]
