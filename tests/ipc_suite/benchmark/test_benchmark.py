@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from multiprocessing import get_context
@@ -10,7 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from ipc_suite.benchmark.comparison import benchmark_session, compare
+from ipc_suite.benchmark.comparison import (
+    BenchmarkResult,
+    Measurement,
+    benchmark_session,
+    compare,
+    html_page,
+)
 from ipc_suite.benchmark.transports import (
     REPORT,
     VERIFY,
@@ -96,6 +103,20 @@ def test_html_page_has_all_mechanisms(tmp_path: Path, monkeypatch: pytest.Monkey
             continue
         assert set(result["measured"]) == {"64", "1024", "65536"}
         assert page.count(f"<span class=name>{name}</span>") == 6  # 3 sizes, 2 charts for each
+
+
+def test_charts_agree_with_recommendations() -> None:
+    results = [
+        BenchmarkResult("lossy", False, 0, ["1 lost"], {64: Measurement(900, 1e-6, 1e-6, 1e-6)}),
+        BenchmarkResult("sound", True, 1, [], {64: Measurement(100, 9e-6, 9e-6, 9e-6)}),
+        BenchmarkResult("small", True, 2, [], {64: None}),
+    ]
+    page = html_page(results, [64])
+    verdicts = re.findall(r"<li>fastest.*: (\w+), (\d+)", page)
+    assert verdicts == [("sound", "100"), ("sound", "9")]
+    for verdict, chart in zip(verdicts, page.split("<h3>")[1:], strict=True):
+        rows = re.findall(r"class=name>(\w+).*class=number>([\w/]+)", chart)
+        assert rows == [verdict, ("lossy", "failed"), ("small", "n/a")]
 
 
 def test_damage_loss_and_duplicates_are_reported() -> None:
