@@ -102,7 +102,9 @@ def test_default_node_protects_its_files_and_operator_commands() -> None:
             with socket.socket(socket.AF_UNIX) as sock, pytest.raises(PermissionError):
                 sock.connect(f"{directory}/socket")
         assert_no_operator_rights(node.server)
-        assert kvctl("status", "--cluster", server=f"unix://{directory}/socket").returncode == 0
+        assert (
+            kvctl("status", "--cluster", "-v", server=f"unix://{directory}/socket").returncode == 0
+        )
 
 
 def test_node_distrusts_planted_files(tmp_path: Path) -> None:
@@ -299,7 +301,7 @@ def run_commands(server: str, *options: str) -> list[int]:
         for words in (
             ("--timeout=60", login, "put", "app/k", "v"),
             ("--timeout=60", "member", "list"),
-            (login, "status", "--cluster"),
+            (login, "status", "--cluster", "-v"),
             (login, "hash"),
         )
     ]
