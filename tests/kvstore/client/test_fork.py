@@ -346,6 +346,40 @@ def test_child_inherits_no_unfinished_import_of_tls(tmp_path: Path) -> None:
         check_fork_during_import("connect_async", node.server, tls.ca, tls.cert, tls.key)
 
 
+FORK_DURING_FIRST_ERROR = """
+import os, signal, sys, threading
+import kvstore
+
+def fail():
+    try:
+        store.get("k", revision=2**64)
+    except kvstore.InvalidRequestError as error:
+        print(error, flush=True)
+
+def stop_in_import(event, arguments):
+    if event == "exec" and arguments[0].co_filename.endswith("explain.py"):
+        may_fork.set()
+        threading.Event().wait()
+
+store, may_fork = kvstore.connect(sys.argv[1]), threading.Event()
+sys.addaudithook(stop_in_import)
+threading.Thread(target=fail, daemon=True).start()
+may_fork.wait()
+if not (child := os.fork()):
+    signal.alarm(20)
+    fail()
+    os._exit(0)
+assert os.waitpid(child, 0)[1] == 0, "the child hangs"
+"""
+
+
+def test_child_does_not_wait_for_an_error_that_its_parent_explains(kvd: Kvd) -> None:
+    environment = ENVIRONMENT | {"PYTHONWARNINGS": "ignore"}
+    process = python(FORK_DURING_FIRST_ERROR, kvd.server, env=environment)
+    assert (process.stderr, process.returncode) == ("", 0)
+    assert process.stdout.startswith("not encodable as kv_get_args")
+
+
 # ---------------------------------------------------------------------- pickling
 
 
