@@ -14,8 +14,8 @@ import pytest
 
 import kvstore
 from kvstore.cli.store import LowLevelStore
+from kvstore.client.base.validation import key_range
 from kvstore.client.connect import parse_store_arguments
-from kvstore.client.validation import key_range
 from kvstore.errors import LeaseNotFoundError
 from kvstore.testing import start_node
 

@@ -29,9 +29,9 @@ from benchmarks.interleave import Timing, interleave
 from benchmarks.report import Figures, Row
 from benchmarks.store.our_cluster import Cluster
 from kvstore.client._generated.store import CachedStore, Store
-from kvstore.client.local_cache import segment_location
-from kvstore.client.settings import Settings
-from kvstore.client.sync_driver import fetch_status
+from kvstore.client.base.settings import Settings
+from kvstore.client.drivers.local_cache import segment_location
+from kvstore.client.drivers.sync_driver import fetch_status
 from kvstore.hotcache.layout import cache_key_prefix
 from kvstore.hotcache.segments import open_reader
 

@@ -21,9 +21,9 @@ from benchmarks.store.load_run import record, run_load
 from benchmarks.store.our_cluster import Cluster, Cpu
 from benchmarks.store.run import build
 from kvstore._generated import kv
-from kvstore.client.local_cache import segment_location
-from kvstore.client.settings import Settings
-from kvstore.client.sync_driver import fetch_status
+from kvstore.client.base.settings import Settings
+from kvstore.client.drivers.local_cache import segment_location
+from kvstore.client.drivers.sync_driver import fetch_status
 from kvstore.hotcache.inspector import SegmentInspector
 from kvstore.hotcache.segments import open_inspector
 from kvstore.service.in_process_calls import HEADER

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.cli.connections import open_admin_as_user
 from kvstore.cli.data_files import ImportFileError, PolicyStatus
 from kvstore.cli.output import format_key_count, print_message
-from kvstore.client import reads
+from kvstore.client.calls import reads
 from kvstore.errors import PermissionDeniedError
 
 if TYPE_CHECKING:

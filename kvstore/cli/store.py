@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from kvstore._generated.kv import KV_WANT_COUNT, KV_WANT_NAMESPACES
-from kvstore.client import reads
 from kvstore.client._generated.store import Store
-from kvstore.client.call_runner import OPEN_SESSION
-from kvstore.client.flow import LINEARIZABLE
-from kvstore.client.outages import NO_RETRY, retry_after_outages
-from kvstore.client.validation import key_range
+from kvstore.client.base.flow import LINEARIZABLE
+from kvstore.client.base.validation import key_range
+from kvstore.client.calls import reads
+from kvstore.client.calls.call_runner import OPEN_SESSION
+from kvstore.client.calls.outages import NO_RETRY, retry_after_outages
 from kvstore.errors import DeadlineExceededError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kvstore._generated.kv import kv_key_range, kv_reply_header
-    from kvstore.client.flow import Freshness, StoreCall
+    from kvstore.client.base.flow import Freshness, StoreCall
     from kvstore.client.results import Event
 
 R = TypeVar("R")
@@ -76,7 +76,7 @@ class LowLevelStore(Store):
 
         Raises `DeadlineExceededError` if the node makes no progress for `timeout` seconds.
         """
-        from kvstore.client.watch_cursor import WatchCursor
+        from kvstore.client.calls.watch_cursor import WatchCursor
 
         cursor = WatchCursor([key_range(key)], revision=start)
         revision, deadline = start, time.monotonic() + self.timeout

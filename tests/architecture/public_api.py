@@ -20,7 +20,7 @@ import kvstore
 import rpcgen_py
 from ipc_suite.base.lock_context import FairLockContext, LockContext
 from ipc_suite.channels.interface import MessageChannel, MessageClient, MessageServer
-from kvstore.client.changes import TxnBranch
+from kvstore.client.calls.changes import TxnBranch
 from kvstore.testing import start_node
 from rpcgen_py.runtime.transport.connection import CallFuture
 from rpcgen_py.testing import connect_to

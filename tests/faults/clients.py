@@ -18,8 +18,8 @@ from typing import Any, Self
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.client.retry import TRANSIENT
-from kvstore.client.validation import Consistency
+from kvstore.client.base.validation import Consistency
+from kvstore.client.calls.retry import TRANSIENT
 from kvstore.errors import KvError, LeaseNotFoundError
 from rpcgen_py.errors import ConnectError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.transport.client import connect

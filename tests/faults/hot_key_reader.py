@@ -20,8 +20,8 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import kvstore
-from kvstore.client import members
-from kvstore.client.validation import Consistency
+from kvstore.client.base import members
+from kvstore.client.base.validation import Consistency
 from kvstore.errors import KvError
 from tests.faults.sampled_gets import NEWEST, UNBOUNDED, GetSampler, to_line
 

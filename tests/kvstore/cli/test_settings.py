@@ -11,7 +11,7 @@ import pytest
 import kvstore
 from ipc_suite.cli.main import PROGRAM as IPC_SUITE
 from kvstore.cli.main import PROGRAM as KVCTL
-from kvstore.client.environment import read_environment
+from kvstore.client.base.environment import read_environment
 from kvstore.errors import InvalidRequestError
 from kvstore.server.options import parse
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY

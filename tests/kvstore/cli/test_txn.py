@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvstore._generated import kv
 from kvstore.cli import txn
-from kvstore.client import changes
+from kvstore.client.calls import changes
 from kvstore.errors import InvalidRequestError
 from tests.kvstore.changes import (
     compare,

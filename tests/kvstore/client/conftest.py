@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import call_runner, leases
+from kvstore.client.calls import call_runner, leases
 from tests.kvstore import cluster as processes
 from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.client.fake_cluster import Cluster

@@ -9,10 +9,10 @@ from typing import Any
 
 from kvstore import errors
 from kvstore._generated import kv
-from kvstore.client import changes, leases, reads
-from kvstore.client.call_runner import CallRunner
-from kvstore.client.flow import LINEARIZABLE, Flow, Send, Sleep, StoreCall
-from kvstore.client.settings import Settings
+from kvstore.client.base.flow import LINEARIZABLE, Flow, Send, Sleep, StoreCall
+from kvstore.client.base.settings import Settings
+from kvstore.client.calls import changes, leases, reads
+from kvstore.client.calls.call_runner import CallRunner
 
 TIMEOUT = 5.0
 

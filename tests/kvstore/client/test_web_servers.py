@@ -19,7 +19,7 @@ import pytest
 import kvstore
 import rpcgen_py
 from ipc_suite.base.named_object import clean
-from kvstore.client import members
+from kvstore.client.base import members
 from sunrpc_calc.service import Calculator1
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, fetch, run, started, within
 from tests.support.environment.ports import free_ports

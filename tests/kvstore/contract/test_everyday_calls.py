@@ -13,8 +13,8 @@ import pytest
 
 from kvstore import ConflictError, InvalidRequestError, Store, connect
 from kvstore._generated import kv
-from kvstore.client import changes
-from kvstore.client.batch_reads import BATCH_SIZE
+from kvstore.client.calls import changes
+from kvstore.client.calls.batch_reads import BATCH_SIZE
 from tests.kvstore.cluster import run_in_threads
 from tests.kvstore.contract.conftest import Nodes
 

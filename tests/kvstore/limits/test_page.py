@@ -9,7 +9,7 @@ import pytest
 
 from kvstore._generated import kv
 from kvstore.api.http import http2, messages, quotas, requests
-from kvstore.client import validation
+from kvstore.client.base import validation
 from kvstore.config import MAX_WATCHES, NodeConfig
 from kvstore.engine.cluster.replica.options import ReplicaOptions
 from kvstore.limits import Limit

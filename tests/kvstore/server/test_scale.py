@@ -11,7 +11,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.client.changes import DELETE_STEP
+from kvstore.client.calls.changes import DELETE_STEP
 from kvstore.errors import CompactedError, KvError
 from rpcgen_py.runtime.transport.client import connect
 from tests.kvstore.changes import single

@@ -28,7 +28,7 @@ _LONGEST = (
     "tests/faults/",
     "tests/docs/",
     "tests/kvstore/api/etcd/",
-    "tests/kvstore/client/test_interruptions.py",
+    "tests/kvstore/client/drivers/test_interruptions.py",
     "tests/kvstore/server/",
     "tests/kvstore/local_cluster/",
     "tests/kvstore/hotcache/",
@@ -52,7 +52,7 @@ _NEVER_WAITING = (
 _PARALLEL = (
     "tests/simulation/",
     "tests/properties/",
-    "tests/kvstore/client/test_interruptions.py::test_store_works_after_exception_at_any_moment",
+    "tests/kvstore/client/drivers/test_interruptions.py::test_store_works_after_exception_at_any_moment",
     "tests/kvstore/hotcache/test_interleavings.py",
     "tests/ipc_suite/test_long_use.py",
 )
