@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import pytest
 
 import kvstore
-from kvstore.cli.store import LowLevelStore
+from kvstore.cli.base.store import LowLevelStore
 from kvstore.client.base.validation import key_range
 from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import LeaseNotFoundError

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.output import print_message
+from kvstore.cli.base.output import print_message
 
 _PASSWORD: Final = re.compile(rb"(\0--user[=\0][^\0:]*:|\0--password[=\0])([^\0]+)")
 

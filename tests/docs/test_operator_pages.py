@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.mvcc.log_commands import FEATURE_LEVEL_MAX as LEVEL
 from tests.docs.operator_hosts import (
     CLIENT,

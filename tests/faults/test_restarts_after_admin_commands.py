@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.client.admin import Admin, Members
 from tests.kvstore.cluster import Cluster, Kvd, kvctl
 from tests.support.environment.network_namespaces import command as installed_command

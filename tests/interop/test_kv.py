@@ -15,7 +15,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from tests.interop.c_programs import CBuilder, Endpoint, call
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.data_files import read_file
+from kvstore.cli.base.data_files import read_file
 from kvstore.json_fields import as_json
 from tests.recorded.cluster import POLICY, load_history
 from tests.recorded.versions import for_each_version

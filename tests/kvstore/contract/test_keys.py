@@ -13,7 +13,7 @@ import pytest
 
 from kvstore import Store, errors
 from kvstore._generated import kv
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from tests.kvstore.changes import prefix, put_op, range_op
 from tests.kvstore.cluster import kvctl
 from tests.kvstore.contract.conftest import Nodes

@@ -13,7 +13,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import raft
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.mvcc.history import pack_timestamp
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.repair.restore import (

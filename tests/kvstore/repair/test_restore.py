@@ -19,7 +19,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import raft
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.cli.main import PROGRAM
 from kvstore.cluster_key import make_key
 from kvstore.errors import CompactedError, FutureRevisionError

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 import kvstore
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.cli.main import PROGRAM
 from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import InvalidRequestError, PermissionDeniedError

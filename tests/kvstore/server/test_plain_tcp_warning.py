@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.local_cluster.directory import create_certificates
 from tests.kvstore.cluster import Kvd, kvctl, run_until_exit_code, started
 from tests.kvstore.engine.etcd.cluster import EtcdCluster

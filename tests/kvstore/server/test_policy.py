@@ -18,7 +18,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import admin
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.errors import KvError, PermissionDeniedError
 from tests.kvstore.cluster import KEY_FILE, Cluster, Kvd, kvctl
 from tests.kvstore.interrupting_relay import InterruptingRelay

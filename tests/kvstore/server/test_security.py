@@ -19,7 +19,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import admin, kv
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.errors import NodeBusyError, PermissionDeniedError, TlsHandshakeError
 from rpcgen_py import TlsOptions, connect
 from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, kvctl, tls_flags, within

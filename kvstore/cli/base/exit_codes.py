@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING
 
 from kvstore import errors
-from kvstore.cli.output import format_lease_id, print_message
+from kvstore.cli.base.output import format_lease_id, print_message
 from rpcgen_py.cmdline import cell
 
 if TYPE_CHECKING:

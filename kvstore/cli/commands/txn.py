@@ -18,16 +18,16 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from kvstore._generated import kv
-from kvstore.cli.arguments import (
+from kvstore.cli.base.arguments import (
     add_durable_option,
     keys_to_delete,
     lease_id,
     open_input,
     selected_keys,
 )
-from kvstore.cli.connections import open_store
-from kvstore.cli.exit_codes import ExitCode
-from kvstore.cli.output import (
+from kvstore.cli.base.connections import open_store
+from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.cli.base.output import (
     format_change_result,
     item_as_json,
     print_items,
@@ -45,7 +45,7 @@ from kvstore.item import to_int64
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from kvstore.cli.arguments import CommandParser
+    from kvstore.cli.base.arguments import CommandParser
     from kvstore.client.results import TxnRange, TxnResult
 
 

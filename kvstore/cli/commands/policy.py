@@ -15,11 +15,11 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cli.arguments import OneOf
-from kvstore.cli.connections import open_admin, open_admin_as_user
-from kvstore.cli.data_files import ImportFileError, PolicyStatus, read_file
-from kvstore.cli.exit_codes import ExitCode, SignalInterrupt, interruptible, print_failure
-from kvstore.cli.output import (
+from kvstore.cli.base.arguments import OneOf
+from kvstore.cli.base.connections import open_admin, open_admin_as_user
+from kvstore.cli.base.data_files import ImportFileError, PolicyStatus, read_file
+from kvstore.cli.base.exit_codes import ExitCode, SignalInterrupt, interruptible, print_failure
+from kvstore.cli.base.output import (
     print_message,
     print_result,
     write,
@@ -47,7 +47,7 @@ assert sys.platform != "win32"  # noqa: S101 (for mypy; `main` does not import t
 if TYPE_CHECKING:
     import argparse
 
-    from kvstore.cli.arguments import CommandParser
+    from kvstore.cli.base.arguments import CommandParser
     from kvstore.client.admin import Admin, StoredPolicy
 
 _NO_POLICY: Final = "there is no policy: anyone who can connect can do anything"

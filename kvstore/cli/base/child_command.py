@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.cli.exit_codes import ExitCode, SignalInterrupt, print_failure
+from kvstore.cli.base.exit_codes import ExitCode, SignalInterrupt, print_failure
 from kvstore.errors import InvalidRequestError
 from rpcgen_py.cmdline import exit_unsupported_system
 
@@ -30,13 +30,13 @@ if sys.platform == "win32":
 
 import termios
 
-from kvstore.cli import child_watchdog
-from kvstore.cli.child_watchdog import job_processes, running_processes, send_signal
+from kvstore.cli.base import child_watchdog
+from kvstore.cli.base.child_watchdog import job_processes, running_processes, send_signal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-    from kvstore.cli.exit_codes import StopSignal
+    from kvstore.cli.base.exit_codes import StopSignal
 
 GRACE_PERIOD: Final = 5.0
 """Maximum seconds between SIGTERM and SIGKILL."""

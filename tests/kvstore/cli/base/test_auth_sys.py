@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvstore
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Kvd, kvctl
 
 POLICY = f"""

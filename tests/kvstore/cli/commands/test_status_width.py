@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore._generated import kv
+from kvstore.cli.commands.nodes import ALARMS
 from kvstore.cli.main import PROGRAM
-from kvstore.cli.nodes import ALARMS
 from kvstore.client.results import StatusReply
 from kvstore.local_cluster import cluster
 from kvstore.local_cluster.directory import ClusterDirectory

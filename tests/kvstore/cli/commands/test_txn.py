@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore._generated import kv
-from kvstore.cli import txn
+from kvstore.cli.commands import txn
 from kvstore.client.calls import changes
 from kvstore.errors import InvalidRequestError
 from tests.kvstore.changes import (

@@ -11,7 +11,7 @@ import pytest
 from msgspec import structs
 
 from kvstore._generated import admin
-from kvstore.cli.data_files import is_export, json_lines
+from kvstore.cli.base.data_files import is_export, json_lines
 from kvstore.service.accounts import hash_password
 from tests.kvstore.cli.scripted_server import item, range_result, run_scripted, status_fields
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl

@@ -208,7 +208,7 @@ wait
 
 KVCTL_WITH_GRACE_PERIOD = """
 from kvstore import entry_points
-from kvstore.cli import child_command
+from kvstore.cli.base import child_command
 child_command.GRACE_PERIOD = {}
 raise SystemExit(entry_points.kvctl())
 """
@@ -411,8 +411,8 @@ def test_lost_lock_ends_forking_program(kvd: Kvd) -> None:
 
 
 PRIVILEGED_COMMAND = """
-from kvstore.cli import child_command, child_watchdog
-from kvstore.cli.exit_codes import interruptible
+from kvstore.cli.base import child_command, child_watchdog
+from kvstore.cli.base.exit_codes import interruptible
 
 with open("watchdog.py", "w") as copy, open(child_watchdog.__file__) as original:
     copy.write(original.read().replace("in pids:", "in ():"))  # `send_signal` reaches nobody
@@ -476,8 +476,8 @@ def test_second_signal_ends_grace_period(kvd: Kvd) -> None:
 
 SIGNAL_AFTER_COMMAND = """
 import os, signal
-from kvstore.cli import child_command
-from kvstore.cli.exit_codes import SignalInterrupt, interruptible
+from kvstore.cli.base import child_command
+from kvstore.cli.base.exit_codes import SignalInterrupt, interruptible
 
 original = child_command._Job._receive_status
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from kvstore import lock_keys
-from kvstore.cli.output import format_key_count, item_as_json, print_message
+from kvstore.cli.base.output import format_key_count, item_as_json, print_message
 from kvstore.json_fields import as_json
 from kvstore.repair.saved_snapshot import MAGIC
 

@@ -6,17 +6,17 @@ from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cli.connections import open_admin_as_user
-from kvstore.cli.data_files import ImportFileError, PolicyStatus
-from kvstore.cli.output import format_key_count, print_message
+from kvstore.cli.base.connections import open_admin_as_user
+from kvstore.cli.base.data_files import ImportFileError, PolicyStatus
+from kvstore.cli.base.output import format_key_count, print_message
 from kvstore.client.calls import reads
 from kvstore.errors import PermissionDeniedError
 
 if TYPE_CHECKING:
     import argparse
 
-    from kvstore.cli.data_files import Origin
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.data_files import Origin
+    from kvstore.cli.base.store import LowLevelStore
 
 REVISION_MARGIN: Final = 1_000_000
 """Extra revisions to skip, for locks that the old cluster has given out since the export."""

@@ -10,10 +10,10 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from kvstore.addresses import member_address, parse_peers
-from kvstore.cli.arguments import add_yes_option
-from kvstore.cli.connections import open_admin
-from kvstore.cli.data_files import KeyFilter, json_lines
-from kvstore.cli.exit_codes import (
+from kvstore.cli.base.arguments import add_yes_option
+from kvstore.cli.base.connections import open_admin
+from kvstore.cli.base.data_files import KeyFilter, json_lines
+from kvstore.cli.base.exit_codes import (
     ExitCode,
     convert_os_errors,
     describe_error,
@@ -21,9 +21,7 @@ from kvstore.cli.exit_codes import (
     interruptible,
     print_failure,
 )
-from kvstore.cli.export import open_output
-from kvstore.cli.members import kvd_command_line
-from kvstore.cli.output import (
+from kvstore.cli.base.output import (
     confirm,
     format_key_count,
     print_message,
@@ -32,6 +30,8 @@ from kvstore.cli.output import (
     write_line,
     write_pairs,
 )
+from kvstore.cli.commands.export import open_output
+from kvstore.cli.commands.members import kvd_command_line
 from kvstore.errors import InvalidRequestError, KvError
 from kvstore.json_fields import as_json
 from kvstore.mvcc.keyspace import CLUSTER
@@ -50,7 +50,7 @@ from rpcgen_py.cmdline import add_option, cell, progress
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from kvstore.cli.arguments import CommandParser
+    from kvstore.cli.base.arguments import CommandParser
     from kvstore.repair.divergence import MissingChanges
     from kvstore.repair.restore import RecoverySource, RestoredCluster
 

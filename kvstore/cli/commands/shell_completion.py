@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvstore import cli
-from kvstore.cli.output import write
+from kvstore.cli.base.output import write
 
 if TYPE_CHECKING:
     import argparse
 
-    from kvstore.cli.arguments import CommandParser
+    from kvstore.cli.base.arguments import CommandParser
 
 SCRIPTS: Final = {"bash": "bash/kvctl", "zsh": "zsh/_kvctl", "fish": "fish/kvctl.fish"}
 """Completion scripts."""

@@ -11,12 +11,12 @@ from threading import Lock
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias
 
 from kvstore._generated import kv
-from kvstore.cli.arguments import non_empty, open_input
-from kvstore.cli.connections import open_store
-from kvstore.cli.data_files import ImportFileError, KeyFilter, read_file
-from kvstore.cli.exit_codes import ExitCode, SignalInterrupt, interruptible, print_failure
-from kvstore.cli.origin import check_target
-from kvstore.cli.output import format_key_count, print_message, print_result
+from kvstore.cli.base.arguments import non_empty, open_input
+from kvstore.cli.base.connections import open_store
+from kvstore.cli.base.data_files import ImportFileError, KeyFilter, read_file
+from kvstore.cli.base.exit_codes import ExitCode, SignalInterrupt, interruptible, print_failure
+from kvstore.cli.base.origin import check_target
+from kvstore.cli.base.output import format_key_count, print_message, print_result
 from kvstore.client.base import validation
 from kvstore.client.base.flow import LINEARIZABLE
 from kvstore.client.base.validation import checked_key, checked_value
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from concurrent.futures import Future
 
-    from kvstore.cli.arguments import CommandParser
-    from kvstore.cli.data_files import KeyRecord
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.arguments import CommandParser
+    from kvstore.cli.base.data_files import KeyRecord
+    from kvstore.cli.base.store import LowLevelStore
     from kvstore.client._generated.store import Store
     from kvstore.item import Item
 

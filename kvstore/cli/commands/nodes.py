@@ -11,8 +11,8 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvstore._generated import kv
-from kvstore.cli.arguments import add_revision_option
-from kvstore.cli.connections import (
+from kvstore.cli.base.arguments import add_revision_option
+from kvstore.cli.base.connections import (
     add_cluster_option,
     must_avoid_tcp,
     open_admin,
@@ -26,8 +26,8 @@ from kvstore.cli.connections import (
     selected_servers,
     with_short_timeout,
 )
-from kvstore.cli.exit_codes import ExitCode, describe_error, exit_code_for
-from kvstore.cli.output import (
+from kvstore.cli.base.exit_codes import ExitCode, describe_error, exit_code_for
+from kvstore.cli.base.output import (
     column_titles,
     print_message,
     print_node_results,
@@ -54,8 +54,8 @@ if TYPE_CHECKING:
     import argparse
 
     from kvstore._generated import admin
-    from kvstore.cli.arguments import CommandParser
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.arguments import CommandParser
+    from kvstore.cli.base.store import LowLevelStore
     from kvstore.client.results import StatusReply
 
 

@@ -9,16 +9,16 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final, TypeVar
 
-from kvstore.cli.exit_codes import ExitCode, describe_error, exit_code_for
-from kvstore.cli.output import print_message
+from kvstore.cli.base.exit_codes import ExitCode, describe_error, exit_code_for
+from kvstore.cli.base.output import print_message
 from kvstore.errors import InvalidRequestError, KvError, NodeUnreachableError, PermissionDeniedError
 from rpcgen_py.cmdline import add_option, client_tls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from kvstore.cli.arguments import CommandParser
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.arguments import CommandParser
+    from kvstore.cli.base.store import LowLevelStore
     from kvstore.client._generated.store import CachedStore
     from kvstore.client.admin import Admin
     from kvstore.client.base.settings import Settings
@@ -42,7 +42,7 @@ def open_store(
 
     `servers` and `namespace` override the options. Raises `KvError`.
     """
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.store import LowLevelStore
 
     if servers and _needs_port(servers):
         (servers,) = resolve_servers(argparse.Namespace(server=servers, timeout=options.timeout))
@@ -51,7 +51,7 @@ def open_store(
 
 def open_store_as_operator(options: argparse.Namespace, server: str | None = None) -> LowLevelStore:
     """Return a store that proves the cluster key up front, like `open_admin`. Raises `KvError`."""
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.store import LowLevelStore
     from kvstore.client.admin import become_operator
 
     addresses, timeout, settings = _store_arguments(options, server)

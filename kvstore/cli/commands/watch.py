@@ -6,16 +6,16 @@ import os
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.cli.arguments import (
+from kvstore.cli.base.arguments import (
     add_consistency_option,
     add_previous_option,
     add_range_arguments,
     add_revision_option,
     parse_key_range,
 )
-from kvstore.cli.connections import open_store
-from kvstore.cli.exit_codes import ExitCode, interruptible
-from kvstore.cli.output import (
+from kvstore.cli.base.connections import open_store
+from kvstore.cli.base.exit_codes import ExitCode, interruptible
+from kvstore.cli.base.output import (
     column_titles,
     flush,
     item_as_json,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable
 
-    from kvstore.cli.arguments import CommandParser
+    from kvstore.cli.base.arguments import CommandParser
     from kvstore.client._generated.txn_and_watch import Watch
     from kvstore.client.results import Event
 
@@ -68,7 +68,7 @@ def run_watch(options: argparse.Namespace) -> int:
     keys = parse_key_range(options)
     if options.command_line:
         # Import this before connecting: on unsupported systems, the import exits kvctl.
-        from kvstore.cli.child_command import run
+        from kvstore.cli.base.child_command import run
     with open_store(options) as store:
         try:
             events = store.watch(

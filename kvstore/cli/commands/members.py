@@ -7,15 +7,15 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.addresses import is_loopback
-from kvstore.cli.arguments import number, positive
-from kvstore.cli.connections import open_admin
-from kvstore.cli.nodes import member_as_json
-from kvstore.cli.output import (
+from kvstore.cli.base.arguments import number, positive
+from kvstore.cli.base.connections import open_admin
+from kvstore.cli.base.output import (
     print_result,
     write_columns,
     write_json,
     write_line,
 )
+from kvstore.cli.commands.nodes import member_as_json
 from rpcgen_py.cmdline import add_option, client_tls
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kvstore._generated import admin
-    from kvstore.cli.arguments import CommandParser
+    from kvstore.cli.base.arguments import CommandParser
     from kvstore.client.admin import Members
 
 COLUMNS: Final = ("node_id", "address", "voter", "leader", "reachable", "match_index")

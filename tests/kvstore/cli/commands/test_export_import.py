@@ -24,7 +24,7 @@ from msgspec import structs
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.cli.data_files import ImportFileError, json_lines, read_file
+from kvstore.cli.base.data_files import ImportFileError, json_lines, read_file
 from kvstore.repair.saved_snapshot import MAGIC
 from tests.kvstore.cli.scripted_server import (
     commit,

@@ -9,7 +9,7 @@ from shlex import quote
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.arguments import (
+from kvstore.cli.base.arguments import (
     EnvironmentDefault,
     add_consistency_option,
     add_durable_option,
@@ -25,9 +25,9 @@ from kvstore.cli.arguments import (
     positive,
     reject_empty_variable,
 )
-from kvstore.cli.connections import open_store, open_store_with_cache
-from kvstore.cli.exit_codes import ExitCode, print_failure
-from kvstore.cli.output import (
+from kvstore.cli.base.connections import open_store, open_store_with_cache
+from kvstore.cli.base.exit_codes import ExitCode, print_failure
+from kvstore.cli.base.output import (
     format_change_result,
     format_lease_id,
     item_as_json,
@@ -57,8 +57,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from typing import BinaryIO
 
-    from kvstore.cli.arguments import CommandParser
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.arguments import CommandParser
+    from kvstore.cli.base.store import LowLevelStore
     from kvstore.client.drivers.local_cache import LocalCache
     from kvstore.item import Item
 
@@ -444,7 +444,7 @@ def configure_history(parser: CommandParser) -> None:
 
 def run_history(options: argparse.Namespace) -> ExitCode:
     """Print the values of a key, oldest first, and the command that restores the previous one."""
-    from kvstore.cli.watch import event_as_json
+    from kvstore.cli.commands.watch import event_as_json
     from kvstore.client.base.validation import key_range
     from kvstore.client.results import Event
 

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.arguments import environment_default, lease_id
-from kvstore.cli.connections import open_store, open_store_as_operator
-from kvstore.cli.exit_codes import ExitCode, interruptible, print_failure
-from kvstore.cli.output import (
+from kvstore.cli.base.arguments import environment_default, lease_id
+from kvstore.cli.base.connections import open_store, open_store_as_operator
+from kvstore.cli.base.exit_codes import ExitCode, interruptible, print_failure
+from kvstore.cli.base.output import (
     column_titles,
     flush,
     format_lease_id,
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable
 
-    from kvstore.cli.arguments import CommandParser
-    from kvstore.cli.exit_codes import StopSignal
+    from kvstore.cli.base.arguments import CommandParser
+    from kvstore.cli.base.exit_codes import StopSignal
     from kvstore.client._generated.locks import HeldLock
     from kvstore.client.results import LeaseInfo
 
@@ -88,7 +88,7 @@ def run_lock(options: argparse.Namespace) -> int:
 
     if command:
         # Import this before acquiring the lock: on unsupported systems, the import ends kvctl.
-        from kvstore.cli import child_command
+        from kvstore.cli.base import child_command
     with (
         open_store(options) as store,
         interruptible() as stop_signal,

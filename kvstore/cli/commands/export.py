@@ -9,17 +9,17 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.cli.arguments import (
+from kvstore.cli.base.arguments import (
     OUTPUT_FORMATS,
     add_consistency_option,
     add_revision_option,
     checked_output_path,
 )
-from kvstore.cli.connections import open_store
-from kvstore.cli.data_files import KeyFilter, PolicyStatus, is_export, json_lines
-from kvstore.cli.exit_codes import convert_os_errors, interruptible
-from kvstore.cli.origin import read_cluster_policy
-from kvstore.cli.output import format_key_count, print_message, write, write_line
+from kvstore.cli.base.connections import open_store
+from kvstore.cli.base.data_files import KeyFilter, PolicyStatus, is_export, json_lines
+from kvstore.cli.base.exit_codes import convert_os_errors, interruptible
+from kvstore.cli.base.origin import read_cluster_policy
+from kvstore.cli.base.output import format_key_count, print_message, write, write_line
 from kvstore.client.base.validation import checked_freshness, key_range
 from kvstore.errors import (
     CompactedError,
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable, Iterator
 
-    from kvstore.cli.arguments import CommandParser
-    from kvstore.cli.data_files import NamespacedItem
-    from kvstore.cli.store import LowLevelStore
+    from kvstore.cli.base.arguments import CommandParser
+    from kvstore.cli.base.data_files import NamespacedItem
+    from kvstore.cli.base.store import LowLevelStore
 
 PROGRESS_INTERVAL: Final = 1000
 """Number of keys between two progress messages."""

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore._generated import kv
-from kvstore.cli.exit_codes import ExitCode
+from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.hotcache.segments import boot_clock
 from tests.kvstore.cli.scripted_server import item, serving, status_fields
 from tests.kvstore.client.shared_keys import SharedKeys

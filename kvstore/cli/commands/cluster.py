@@ -11,16 +11,15 @@ from shlex import quote
 from textwrap import fill
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.cli.arguments import (
+from kvstore.cli.base.arguments import (
     add_yes_option,
     checked_output_path,
     number,
     positive,
     reject_empty_variable,
 )
-from kvstore.cli.exit_codes import ExitCode, interruptible, print_failure
-from kvstore.cli.nodes import VERBOSE_COLUMNS, describe_node
-from kvstore.cli.output import (
+from kvstore.cli.base.exit_codes import ExitCode, interruptible, print_failure
+from kvstore.cli.base.output import (
     confirm,
     flush,
     print_message,
@@ -29,6 +28,7 @@ from kvstore.cli.output import (
     write_json,
     write_line,
 )
+from kvstore.cli.commands.nodes import VERBOSE_COLUMNS, describe_node
 from kvstore.client.base.members import is_local
 from kvstore.local_cluster.directory import ClusterDirectory, default_directory
 from kvstore.local_cluster.errors import ClusterError, ClusterMismatchError
@@ -40,7 +40,7 @@ assert sys.platform == "linux"  # noqa: S101 (for mypy; `main` imports this only
 if TYPE_CHECKING:
     import argparse
 
-    from kvstore.cli.arguments import CommandParser
+    from kvstore.cli.base.arguments import CommandParser
     from kvstore.local_cluster.cluster import NodeState
     from kvstore.local_cluster.directory import LocalNode
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ipc_suite.storage.mapped_database import MappedDatabase
-from kvstore.cli.export import open_output
+from kvstore.cli.commands.export import open_output
 from kvstore.errors import InvalidRequestError
 from kvstore.local_cluster.cluster_file import CLUSTER_FILE, write_ports
 from kvstore.repair.saved_snapshot import replace_file
