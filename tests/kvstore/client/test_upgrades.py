@@ -8,6 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.client.shared_keys import SharedKeys
 from tests.kvstore.cluster import python
 
 BLOCK_IMPORTS = """
@@ -32,6 +33,7 @@ with kvstore.connect(sys.argv[1]) as store:
     assert next(events).kind == "delete"
     assert next(store.follow("k")).kind == "complete"
     with store.lease(60), store.register("r", "v"), store.lock("a"):
+        assert len(list(store.range(prefix="", page_size=1))) == 2
         with store.election("b").campaign("me"):
             assert next(store.election("b").observe()).text == "me"
     assert not hasattr(store, "hget")
@@ -48,6 +50,7 @@ async def main():
         assert (await anext(events)).kind == "delete"
         assert (await anext(store.follow("k"))).kind == "complete"
         async with store.lease(60), store.register("r", "v"), store.lock("a"):
+            assert len([item async for item in store.range(prefix="", page_size=1)]) == 2
             async with store.election("b").campaign("me"):
                 assert (await anext(store.election("b").observe())).text == "me"
         assert not hasattr(store, "hget")
@@ -62,6 +65,22 @@ asyncio.run(main())
 def test_open_store_imports_no_modules(cluster: Cluster, library: str) -> None:
     process = python(BLOCK_IMPORTS + PROGRAMS[library], cluster.servers)
     assert (process.returncode, process.stderr) == (0, "")
+
+
+CACHED_GET = """
+with kvstore.connect(sys.argv[1], local_cache=True) as store:
+    sys.meta_path.insert(0, ImportBlocker())
+    store.get("k")
+    print(store.get("k").text)
+"""
+
+
+def test_cached_store_hits_if_imports_fail(cluster: Cluster) -> None:
+    with SharedKeys(cluster.nodes[0]) as keys:
+        keys.set_revision(100)
+        keys.put(b"k", b"shared")
+        process = python(BLOCK_IMPORTS + CACHED_GET, cluster.nodes[0].address)
+    assert (process.stdout, process.stderr) == ("shared\n", "")
 
 
 INVALID_DATA = """
