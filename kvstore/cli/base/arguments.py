@@ -389,6 +389,10 @@ def add_range_arguments(parser: CommandParser) -> None:
     )
     add_option(parser, "--prefix", "all keys that begin with the given key")
     add_option(parser, "--from-key", "all keys greater than or equal to the given key")
+    # The slash matters: without it, `del dir --prefix` also deletes `dirty`.
+    advice = "for all keys under DIR/, use DIR/ --prefix"
+    recursive_options = "-r", "-rf", "--recursive", "-recurse", "--recurse"  # rm, etcdctl, consul
+    parser.replacements = {**parser.replacements, **dict.fromkeys(recursive_options, advice)}
 
 
 def add_revision_option(parser: CommandParser, text: str) -> None:

@@ -81,7 +81,10 @@ def configure_put(parser: CommandParser) -> None:
         'a pipe, write -- "$key" "$value": without the quotes, an empty value stores the rest of '
         "the pipe",
     )
-    parser.extra_arguments_advice = 'put quotes around a value with spaces: "Hello World"'
+    parser.extra_arguments_advice = (
+        'put quotes around a value with spaces: "Hello World"; '
+        "for Redis's EX and NX, use --ttl and --if-revision=0"
+    )
     add_option(parser, "--file=PATH", "read the value from a file; - is standard input")
     add_option(
         parser,
