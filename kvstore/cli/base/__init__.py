@@ -1,1 +1,1 @@
-"""What the commands share: options, connections, output, exit codes, files and child processes."""
+"""Code that the commands share: options, connections, output, files and child processes."""

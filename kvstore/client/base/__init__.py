@@ -1,1 +1,1 @@
-"""What the other layers share: the steps of a flow, settings, members, validation and errors."""
+"""The steps of a flow, settings, members, validation and errors, which all other layers use."""
