@@ -78,6 +78,13 @@ def test_one_more_option_keeps_other_defaults(engine: Engine) -> None:
     assert node.ctl("get", "mykey") == b"hello\n"
 
 
+def test_image_has_notice_and_licences() -> None:
+    build_kvd()
+    program = "from importlib.metadata import files; print(*(f.name for f in files('sunrpc-kv')))"
+    names = docker_output("run", "--rm", "--entrypoint=python3", "sunrpc-kv", "-c", program)
+    assert {"LICENSE", "NOTICE", "Apache-2.0.txt", "MIT-python-vxi11.txt"} < set(names.split())
+
+
 def test_read_only_container_runs_as_any_user(engine: Engine) -> None:
     container = engine.run_until_healthy("--read-only", "--user=4242:4242", "--cap-drop=ALL")
     assert "localhost:9001" in docker_output("exec", container, "kvctl", "member", "list")

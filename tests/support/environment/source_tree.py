@@ -6,8 +6,8 @@ import shutil
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[3]
-DIRECTORIES = ("calc", "deploy", "interfaces", "ipc_suite", "kvstore", "rpcgen_py")
-FILES = ("LICENSE", "README.md", "pyproject.toml")
+DIRECTORIES = ("LICENSES", "calc", "deploy", "interfaces", "ipc_suite", "kvstore", "rpcgen_py")
+FILES = ("LICENSE", "NOTICE", "README.md", "pyproject.toml")
 
 
 def copy_source(directory: Path) -> Path:
