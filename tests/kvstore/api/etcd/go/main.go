@@ -99,31 +99,29 @@ func ranges() {
 	expect(deleted.Deleted == 100 && len(deleted.PrevKvs) == 100, deleted)
 }
 
-// transactions moves money between accounts, whose sum must stay the same.
+// transactions lets workers add links to one chain. Each link names the previous head, so a lost
+// update or half a transaction would leave a link that cannot be reached from the final head.
 func transactions() {
-	accounts := []string{"account/0", "account/1", "account/2"}
-	runConcurrently(6, func(number int) {
-		for i := 0; i < 10; i++ {
-			from, to := accounts[(number+i)%3], accounts[(number+i+1)%3]
+	const workers, linksPerWorker = 6, 10
+	runConcurrently(workers, func(worker int) {
+		for i := 0; i < linksPerWorker; i++ {
+			link := fmt.Sprintf("chain/%d-%d", worker, i)
 			_, err := concurrency.NewSTM(client, func(stm concurrency.STM) error {
-				var a, b int
-				fmt.Sscan(stm.Get(from), &a)
-				fmt.Sscan(stm.Get(to), &b)
-				stm.Put(from, fmt.Sprint(a-1))
-				stm.Put(to, fmt.Sprint(b+1))
+				stm.Put(link, stm.Get("head"))
+				stm.Put("head", link)
 				return nil
 			})
 			check(err)
 		}
 	})
-	sum := 0
-	for _, account := range get("account/", clientv3.WithPrefix()).Kvs {
-		var value int
-		fmt.Sscan(string(account.Value), &value)
-		sum += value
-		expect(account.Version == 40, account) // 60 transfers, each between two of the three accounts
+	current := get("head").Kvs[0]
+	expect(current.Version == workers*linksPerWorker, current)
+	for i := 0; i < workers*linksPerWorker; i++ {
+		expect(len(current.Value) > 0, "the chain ends after", i)
+		current = get(string(current.Value)).Kvs[0]
+		expect(current.Version == 1, current)
 	}
-	expect(sum == 0, sum)
+	expect(len(current.Value) == 0, current)
 }
 
 func mutex() {
