@@ -1,4 +1,4 @@
-# The checks, the core tests and etcd's Raft transcripts on Linux, and a smoke test on Windows and macOS.
+# The checks and the core tests on Linux, and a smoke test on Windows and macOS.
 # The full suite needs root on Debian, and is run by .ci/run.
 name: CI
 
@@ -32,17 +32,6 @@ jobs:
       - run: make test
       - run: make check
         if: runner.arch == 'X64'
-      - name: Check out the transcripts of etcd-io/raft
-        uses: actions/checkout@v5
-        with:
-          repository: etcd-io/raft
-          ref: cdfbeed3149e6dd1c7881853d8ed5993ffcd6be2 # also in tests/README.md
-          path: build/raft
-          persist-credentials: false
-      - name: Replay the transcripts, and fail on any skip
-        run: >-
-          .venv/bin/python -m pytest --goldens=build/raft --accepted-skips=/dev/null
-          tests/kvstore/raft/test_transcripts.py
 
   smoke:
     name: Compiler and RPC with Python ${{ matrix.python }} on ${{ matrix.runner }}

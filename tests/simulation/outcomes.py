@@ -62,7 +62,7 @@ class OutcomeChecker:
 
     def on_conf_change(self, index: int, members: raft.conf_state) -> None:
         """Record the members after a committed membership change."""
-        self._quorums[index] = max(len(members.voters), len(members.voters_outgoing)) // 2 + 1
+        self._quorums[index] = len(members.voters) // 2 + 1
 
     def on_committed(self, origin: commands.command_origin, index: int) -> None:
         """Record a change in a session. Evict sessions by the rules of the state machines."""

@@ -56,9 +56,8 @@ class IdleCluster(Nodes):
         """Send a membership change to the leader."""
         leader, self.replies = self.leader(), []
         context = b"" if kind == raft.CONF_CHANGE_REMOVE_NODE else self.info(node).to_xdr()
-        single = raft.conf_change_single(kind, node)
         leader.replica.proposals.propose_conf_change(
-            raft.conf_change_v2(raft.TRANSITION_AUTO, (single,), context),
+            raft.conf_change(kind, node, context),
             leader.clock.now() + SECOND,
             self.replies.append,
         )
@@ -175,7 +174,8 @@ def test_idle_node_writes_its_commit_index_once() -> None:
         return {node.written_batches - old for node, old in zip(nodes, before, strict=True)}
 
     assert count_writes(puts=10, pause=timeout // 2) == {10}
-    assert count_writes(puts=1, pause=timeout * 3 // 2) == {2}
-    commit_index = cluster.leader().core.state.log.committed
-    assert {node.durable_commit_index for node in nodes} == {commit_index}
-    assert count_writes(puts=1, pause=20 * timeout) == {2}
+    for pause in (timeout * 3 // 2, 20 * timeout):
+        # One write is enough for a follower that gets the entry when it is committed already.
+        assert count_writes(puts=1, pause=pause) in ({2}, {1, 2})
+        commit_index = cluster.leader().core.state.log.committed
+        assert {node.durable_commit_index for node in nodes} == {commit_index}

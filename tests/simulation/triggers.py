@@ -10,8 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from kvstore._generated import raft
-from kvstore.raft.ready import Ready
-from kvstore.raft.state import Role
+from kvstore.raft.core import Output
 from tests.simulation.world import MS, World
 
 _MAX_DELAY = 5 * MS
@@ -29,16 +28,16 @@ class Triggers:
         self._rng = world.rng
         self._last_leader = 0
 
-    def on_ready(self, node: Any, ready: Ready) -> None:
+    def on_output(self, node: Any, output: Output) -> None:
         """Look at a node's next work, before any of it is done."""
         world, scenario = self._world, self._world.scenario
         if world.is_stopping or not world.events.count:  # nodes start before there are faults
             return
-        if scenario.weak_leader_share and _is_elected(ready):
+        if scenario.weak_leader_share and _is_elected(node, output):
             self._weaken(node)
         if not scenario.trigger_share:
             return
-        for event, target, factor in _events_of(node, ready):
+        for event, target, factor in _events_of(node, output):
             if self._rng.random() < scenario.trigger_share * factor:
                 world.counts[f"faults after {event}"] += 1
                 world.note(f"{event} triggers a fault of {target}")
@@ -57,30 +56,31 @@ class Triggers:
         world.run_activity(world.faults.confine_leader(leader, reached, delay))
 
 
-def _is_elected(ready: Ready) -> bool:
-    return ready.soft_state is not None and ready.soft_state.role is Role.LEADER
+def _is_elected(node: Any, output: Output) -> bool:
+    return output.has_new_role and node.is_leader
 
 
 def _has_conf_change(entries: Any) -> bool:
     return any(entry.type != raft.ENTRY_NORMAL for entry in entries)
 
 
-def _events_of(node: Any, ready: Ready) -> Iterator[tuple[str, int, float]]:
-    """Yield each event of a `Ready`, with a node to hit and a factor for its share."""
-    if _is_elected(ready):
+def _events_of(node: Any, output: Output) -> Iterator[tuple[str, int, float]]:
+    """Yield each event of an output, with a node to hit and a factor for its share."""
+    entries = output.write.entries if output.write else ()
+    if _is_elected(node, output):
         yield "an election", node.id, 1
-    elif node.is_leader and _has_conf_change(ready.entries):
+    elif node.is_leader and _has_conf_change(entries):
         yield "a proposed membership change", node.id, 1
-    elif node.is_leader and ready.entries:
+    elif node.is_leader and entries:
         yield "an append", node.id, _FREQUENT
-    elif node.is_leader and ready.hard_state is not None:
+    elif node.is_leader and output.has_new_commit:
         yield "a commit", node.id, _FREQUENT
-    if _has_conf_change(ready.committed_entries):
+    if _has_conf_change(output.to_apply):
         # Every member applies it, and does so again after a restart.
         yield "a committed membership change", node.id, 1 if node.is_leader else 0.1
-    if ready.snapshot is not None:
+    if output.write and output.write.snapshot:
         yield "a received snapshot", node.id, 1
-    for message in ready.messages:
-        if message.type == raft.MESSAGE_SNAPSHOT:
+    for message in output.messages:
+        if isinstance(message, raft.install_snapshot):
             yield "a sent snapshot", node.id, 0.5
             yield "a sent snapshot", message.to, 0.5

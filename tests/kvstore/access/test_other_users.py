@@ -180,8 +180,9 @@ def cpu_seconds(pid: int) -> float:
 def test_slow_calls_leave_time_for_heartbeats(guarded: tuple[Kvd, int, int]) -> None:
     """An election starts after a second of silence. CPU time does not depend on the load."""
     node, _, _ = guarded
-    message = bytes(72) + (65536).to_bytes(4) + bytes(28 * 65536)  # with the most entries allowed
-    call = raw_call(raft.RAFT_V1.program, raft.RAFT_V1.RAFT_MESSAGE.number, message)
+    entries = [raft.entry(0, 0, 0, 0, b"")] * raft.APPEND_ENTRIES_MAX
+    message = raft.envelope_APPEND(raft.append(0, 0, 0, 0, 0, 0, 0, entries)).to_xdr()
+    call = raw_call(raft.RAFT_V2.program, raft.RAFT_V2.RAFT_MESSAGE.number, message)
     with ExitStack() as stack:
         with stranger():
             pinger, *waiting = (stack.enter_context(socket.socket()) for _ in range(41))
@@ -211,7 +212,8 @@ def test_slow_calls_leave_time_for_heartbeats(guarded: tuple[Kvd, int, int]) -> 
 
 
 def raw_call(program: int, procedure: int, packed: bytes) -> bytes:
-    call = struct.pack(">10I", 1, 0, 2, program, 1, procedure, 0, 0, 0, 0) + packed
+    version = 2 if program == raft.RAFT_V2.program else 1
+    call = struct.pack(">10I", 1, 0, 2, program, version, procedure, 0, 0, 0, 0) + packed
     return (1 << 31 | len(call)).to_bytes(4) + call
 
 
@@ -275,7 +277,7 @@ PRIVILEGED_CALLS = {
     "operator": raw_call(
         admin.ADMIN_V1.program, admin.ADMIN_V1.ADMIN_MEMBER_LIST.number, header().to_xdr()
     ),
-    "member": raw_call(raft.RAFT_V1.program, raft.RAFT_V1.RAFT_MEMBERSHIP.number, b""),
+    "member": raw_call(raft.RAFT_V2.program, raft.RAFT_V2.RAFT_MEMBERSHIP.number, b""),
 }
 
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from kvstore._generated import raft
-    from kvstore.raft.ready import Append
+    from kvstore.raft.state import Write
     from kvstore.storage.wal import Wal
 
 log = logging.getLogger(__name__)
@@ -72,8 +72,6 @@ class LogQueue:
         self._start_next_batch = start_batch
         self._queue: deque[LogBatch] = deque()
         """Unfinished batches. The first one is being written, or will be written next."""
-        self._unsynced_state: raft.hard_state | None = None
-        """A state with a newer commit index, which is written with the next append."""
         self.is_suspended = False
         """True from `suspend` to `rewrite`."""
         self.is_ready_for_rewrite = False
@@ -86,25 +84,10 @@ class LogQueue:
         """Number of data bytes that may not be written yet."""
         return sum(payload_size(batch.entries) for batch in self._queue)
 
-    def append(
-        self, append: Append, *, must_sync: bool, callback: Callable[[Exception | None], None]
-    ) -> None:
-        """Add an append to the queue. `callback` is called when the append is durable."""
-        if not must_sync and append.snapshot is None:
-            # This only updates the commit index, which can be written with the next append.
-            self._unsynced_state = append.hard_state or self._unsynced_state
-            if self._queue:
-                self._queue[-1].callbacks.append(callback)
-            else:
-                callback(None)
-            return
-        hard_state, self._unsynced_state = append.hard_state or self._unsynced_state, None
-        responses = append.responses
-        # The leader's response goes to itself, so no other member waits for it.
-        is_awaited = bool(responses) and responses[0].to != responses[0].from_
-        self._add(
-            LogBatch(append.entries, hard_state, append.snapshot, None, [callback]), is_awaited
-        )
+    def append(self, write: Write, callback: Callable[[Exception | None], None]) -> None:
+        """Add a write to the queue. `callback` is called when it is durable."""
+        batch = LogBatch(write.entries, write.hard_state, write.snapshot, None, [callback])
+        self._add(batch, write.is_awaited)
 
     def compact(self, point: SnapshotPoint, callback: Callable[[Exception | None], None]) -> None:
         """Remove the entries up to `point` from the disk, after earlier appends are written."""
@@ -117,8 +100,7 @@ class LogQueue:
         Return the index of the first entry that is not written yet, or 0 if there is none.
         """
         self.is_suspended = True
-        # Add an empty batch, so that `on_written` is called even if nothing else is pending. The
-        # batch also keeps `append` from calling back at once, as it does while the queue is empty.
+        # Add an empty batch, so that `on_written` is called even if nothing else is pending.
         self._add(LogBatch(), is_awaited=False)
         return min((batch.entries[0].index for batch in self._queue if batch.entries), default=0)
 

@@ -44,7 +44,7 @@ class SnapshotSender:
 
     def __init__(
         self,
-        message: raft.message,
+        message: raft.install_snapshot,
         file: CheckedFile,
         total: int,
         chunk_size: int,
@@ -53,7 +53,7 @@ class SnapshotSender:
         callback: Callable[[bool, Exception | None], None],
     ) -> None:
         """Schedule the transfer. `file` has `total` bytes, and `message` announces it."""
-        self._id = 0 if message.snapshot is None else message.snapshot.index
+        self._id = message.snapshot.index
         self._message = message
         self._file = file
         self._total = total

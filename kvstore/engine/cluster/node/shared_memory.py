@@ -6,7 +6,7 @@ from time import sleep
 from typing import TYPE_CHECKING
 
 from kvstore.hotcache.segment_lifecycle import make_segment
-from kvstore.raft.election import ELECTION_TICKS
+from kvstore.raft.options import ELECTION_TICKS
 from kvstore.storage.directory import read_shared_memory_id, write_shared_memory_id
 
 if TYPE_CHECKING:

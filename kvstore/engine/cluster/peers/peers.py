@@ -11,7 +11,6 @@ from kvstore.engine.cluster.peers.calls import MemberCalls
 from kvstore.engine.cluster.peers.discovery import SeedSearch
 from kvstore.engine.cluster.peers.gossip import MemberGossip
 from kvstore.engine.cluster.peers.link import ChannelContext, MemberLink
-from kvstore.engine.cluster.replica.membership import single_change
 from kvstore.mvcc.command_results import RequestError
 from kvstore.storage.directory import NO_DIRECTORY_ID
 
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
     from kvstore.engine.cluster.peers.handshake import HandshakeRules
     from kvstore.engine.cluster.peers.interfaces import NodeInterface
     from kvstore.engine.cluster.peers.link import MemberChannel
+    from kvstore.raft.messages import Message
 
 log = logging.getLogger(__name__)
 
@@ -334,7 +334,7 @@ class Peers:
 
     # ------------------------------------------------------------------ sending
 
-    def send(self, message: raft.message) -> None:
+    def send(self, message: Message) -> None:
         """Send a message to a member.
 
         If the message cannot be sent, it is dropped, and `Replica.report_unreachable` is
@@ -441,6 +441,6 @@ class MemberInfoSync:
             self._task = None
 
 
-def member_update_change(info: raft.member_info) -> raft.conf_change_v2:
+def member_update_change(info: raft.member_info) -> raft.conf_change:
     """Return the change that writes a member's address and directory id into the log."""
-    return single_change(raft.CONF_CHANGE_UPDATE_NODE, info.node, info.to_xdr())
+    return raft.conf_change(raft.CONF_CHANGE_UPDATE_NODE, info.node, info.to_xdr())

@@ -69,7 +69,7 @@ class Applier:
                 # After the last entry of a batch, first report the batch to the core.
                 if is_time_up and entry is not entries[-1]:
                     return
-            core.applied(batches.popleft())
+            core.applied(batches.popleft()[-1].index)
 
     def load(
         self, snapshot: raft.snapshot_metadata, callback: Callable[[StateMachine], None]

@@ -11,7 +11,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kvstore._generated import raft
-from kvstore.raft.election import BY_FORMER_LEADER
 
 if TYPE_CHECKING:
     from kvstore.engine.cluster.replica.interfaces import Clock
@@ -64,12 +63,13 @@ class FirstElection:
             if not self.is_over:
                 self.campaign_if_alone(state_machine)
             return True
-        state = self._core.state
+        core = self._core
         is_alone = state_machine.only_voter == self._node_id
-        if state.term == self._led_term and not (state.lead or is_alone or state.election_delay):
-            # Repeated at each tick, because the other members may still be starting. With an
-            # `election_delay`, this node is unhealthy, and another one should lead.
-            self._core.campaign()
+        has_led = core.state.term == self._led_term
+        if has_led and not (core.leader or is_alone or core.defers_elections):
+            # Repeated at each tick, because the other members may still be starting. A node that
+            # defers elections is unhealthy, and another one should lead.
+            core.campaign()
         if not self._remaining_ticks:
             return False
         self._remaining_ticks -= 1
@@ -88,16 +88,15 @@ class FirstElection:
         if is_alone and self.is_abstaining and not self._was_always_alone(state_machine):
             return  # `tick` tries again
         self.is_over = True
-        if not is_alone or self._core.state.lead:
+        if not is_alone or self._core.leader:
             return
         log = self._core.state.log
-        uncommitted = self._core.entries(log.committed + 1, log.last_index)
-        if any(entry.type != raft.ENTRY_NORMAL for entry in uncommitted):
+        if log.member_changes(log.committed, log.last_index):
             return
         self._abstains_until = 0
         self._core.campaign()
 
-    def may_vote(self, message: raft.message) -> bool:
+    def may_vote(self, request: raft.vote_request) -> bool:
         """Return True if this node may vote for a candidate despite its unexpired promises.
 
         This is allowed if the candidate led the previous term and has restarted since. In that
@@ -110,7 +109,8 @@ class FirstElection:
         - A leader of a later term was elected by a majority, which has its term on disk and so
           rejects the candidate.
         """
-        return message.context == BY_FORMER_LEADER and message.term > self._core.state.term
+        has_restarted = request.cause is raft.election_cause.ELECTION_RESTART
+        return has_restarted and self._core.has_leaders_consent(request)
 
     def record_other_members(self) -> None:
         """Record that the cluster has, or may have had, other members."""

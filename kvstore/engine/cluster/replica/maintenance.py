@@ -164,7 +164,7 @@ class Maintenance:
         if health is self._health:
             return
         self._health = health
-        self._replica.raft.set_elections_deferred(health is not StorageHealth.GOOD)
+        self._replica.raft.defers_elections = health is not StorageHealth.GOOD
         if health is StorageHealth.GOOD:
             log.info("this node can lead again")
         elif not self._replica.is_only_voter:

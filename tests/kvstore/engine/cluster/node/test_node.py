@@ -11,6 +11,7 @@ import pytest
 from kvstore._generated import kv, raft
 from kvstore.engine.cluster.node.recovery import InitialCluster
 from kvstore.hotcache import node_segment
+from kvstore.raft.messages import Message
 from tests.kvstore.engine.cluster.node.single_node import (
     change,
     error_codes,
@@ -132,10 +133,15 @@ async def test_persisted_position_excludes_unwritten_entries(tmp_path: Path) -> 
     The position is the newest term, and the newest committed entry that is on disk.
     """
 
-    def append(term: int, last: int, commit: int) -> raft.message:
+    def append(term: int, last: int, commit: int) -> Message:
         entries = tuple(entry(index, term=term) for index in range(4, last + 1))
         return message(
-            raft.MESSAGE_APPEND, term=term, log_term=1, index=3, commit=commit, entries=entries
+            raft.append,
+            term=term,
+            previous_term=1,
+            previous_index=3,
+            commit=commit,
+            entries=entries,
         )
 
     vfs = GatedVfs()
@@ -152,7 +158,7 @@ async def test_persisted_position_excludes_unwritten_entries(tmp_path: Path) -> 
 
 async def test_follower_accepts_entry_larger_than_segment(tmp_path: Path) -> None:
     large = entry(4, put(b"key", bytes(1 << 20)).to_xdr())
-    append = message(raft.MESSAGE_APPEND, log_term=1, index=3, commit=4, entries=(large,))
+    append = message(raft.append, previous_term=1, previous_index=3, commit=4, entries=(large,))
     async with serving(tmp_path, initial_cluster=THREE_MEMBERS) as node:
         failed = asyncio.ensure_future(node.failed())
         node.replica.step(append)

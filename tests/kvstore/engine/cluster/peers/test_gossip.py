@@ -128,7 +128,7 @@ async def test_restarted_node_displaces_copy(three_members: ThreeMembers) -> Non
         third.connections.send(message(1, index=5, from_=3))
         first.connections.send(message(3, index=6))
         await wait_until(lambda: first.replica.messages and third.replica.messages)
-        assert [message.index for message in first.replica.messages] == [5]
+        assert [message.previous_index for message in first.replica.messages] == [5]
         assert not copy.replica.messages
 
 

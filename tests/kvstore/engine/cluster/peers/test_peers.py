@@ -19,11 +19,13 @@ from msgspec import structs
 from kvstore._generated import raft
 from kvstore.engine.cluster.peers.connection import PeerConnection
 from kvstore.engine.cluster.peers.peers import ConnectionLog
+from kvstore.raft.messages import wrap
 from rpcgen_py.lowlevel import TurnScheduler
 from rpcgen_py.runtime.errors import AuthError, NotSentError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.transport.aio import server_stream
 from tests.kvstore import records
 from tests.kvstore.engine.cluster.peers.fake_replicas import (
+    ANNOUNCEMENT,
     CLUSTER,
     FORWARDED_PROGRAM,
     MemberPair,
@@ -45,7 +47,7 @@ async def test_messages_arrive_in_order(members: MemberPair) -> None:
     for index in range(3006, 12000):
         first.connections.send(message(2, index))
     await wait_until(lambda: len(second.replica.messages) == 12000)
-    assert [message.index for message in second.replica.messages] == [*range(12000)]
+    assert [message.previous_index for message in second.replica.messages] == [*range(12000)]
     assert not first.replica.unreachable
 
 
@@ -54,7 +56,7 @@ async def test_message_with_foreign_sender_is_ignored(members: MemberPair) -> No
     first.connections.send(message(2, index=5, from_=3))
     first.connections.send(message(2, index=6))
     await wait_until(lambda: second.replica.messages)
-    assert [message.index for message in second.replica.messages] == [6]
+    assert [message.previous_index for message in second.replica.messages] == [6]
 
 
 async def test_member_that_cannot_be_answered_is_not_active(members: MemberPair) -> None:
@@ -81,13 +83,9 @@ async def test_stopped_member_does_not_count_as_running(members: MemberPair) -> 
     assert "--advertise" not in first.connections.problem(2)
 
 
-async def test_snapshot_message_without_content_is_ignored(members: MemberPair) -> None:
-    first, second = members
-    point = raft.snapshot_metadata(1000, 5, records.members(1, 2))
-    first.connections.send(records.message(raft.MESSAGE_SNAPSHOT, 2, 1, term=5, snapshot=point))
-    first.connections.send(message(2, index=6))
-    await wait_until(lambda: second.replica.messages)
-    assert [message.type for message in second.replica.messages] == [raft.MESSAGE_APPEND]
+def test_snapshot_message_cannot_travel_without_content() -> None:
+    with pytest.raises(KeyError):
+        wrap(ANNOUNCEMENT)
 
 
 async def test_messages_to_stalled_member_are_dropped() -> None:
@@ -203,7 +201,9 @@ async def test_abandoned_calls_do_not_pile_up(members: MemberPair) -> None:
 
 
 def make_chunk(offset: int, data: bytes, total: int) -> raft.snapshot_chunk:
-    return raft.snapshot_chunk(1, message(2), snapshot_id=7, offset=offset, total=total, data=data)
+    return raft.snapshot_chunk(
+        1, ANNOUNCEMENT, snapshot_id=7, offset=offset, total=total, data=data
+    )
 
 
 async def test_snapshot_chunks_arrive_in_order(members: MemberPair) -> None:
@@ -221,7 +221,7 @@ async def test_snapshot_chunks_arrive_in_order(members: MemberPair) -> None:
     assert bytes(second.chunk_receiver.data) == data
     ends = [*range(250_000, 2_000_001, 250_000), 2_000_001]
     assert [reply and reply.offset for reply in replies] == ends
-    assert second.chunk_receiver.chunks[0].announced == message(2)
+    assert second.chunk_receiver.chunks[0].announced == ANNOUNCEMENT
 
 
 async def has_to_take_turns(send: Callable[[], object], received: Sized) -> bool:
@@ -259,9 +259,9 @@ async def test_forwarded_calls_take_turns_but_snapshots_do_not(members: MemberPa
 async def test_stranger_cannot_skip_the_turns(members: MemberPair) -> None:
     service = members[1].service
     context: Any = SimpleNamespace(state={})
-    chunk = raft.snapshot_chunk(1, message(2), snapshot_id=7, offset=0, total=1, data=b"x")
+    chunk = raft.snapshot_chunk(1, ANNOUNCEMENT, snapshot_id=7, offset=0, total=1, data=b"x")
     with pytest.raises(AuthError):
-        service.RAFT_MESSAGE(message(2), context)
+        service.RAFT_MESSAGE(wrap(message(2)), context)
     with pytest.raises(AuthError):
         service.RAFT_ALIVE(context)
     with pytest.raises(AuthError):

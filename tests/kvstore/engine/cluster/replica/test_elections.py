@@ -7,26 +7,22 @@ promise is not persisted.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import get_args
 
 import pytest
 
 from kvstore._generated import kv, raft
 from kvstore.engine.cluster.node.recovery import initial_log
 from kvstore.engine.results import Commit
-from kvstore.raft.election import ELECTION_TICKS
-from kvstore.raft.messages import MAX_INDEX
+from kvstore.raft.messages import CLAIMS_LEADERSHIP, MAX_INDEX, Message
+from kvstore.raft.options import ELECTION_TICKS
 from tests.kvstore.engine.cluster.replica.group import MS, SECOND, TICK, Group, put
 from tests.kvstore.records import member_change, message
 
 pytestmark = pytest.mark.core
 
 ELECTION_TIMEOUT = ELECTION_TICKS * TICK
-ELECTION_MESSAGES = {
-    raft.MESSAGE_VOTE,
-    raft.MESSAGE_PRE_VOTE,
-    raft.MESSAGE_VOTE_RESPONSE,
-    raft.MESSAGE_PRE_VOTE_RESPONSE,
-}
+ELECTION_MESSAGES = {raft.vote_request, raft.vote_reply}
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -49,13 +45,14 @@ def test_restarted_leader_is_reelected_immediately(seed: int) -> None:
     assert leader.replica.term == term + 1
 
 
-@pytest.mark.parametrize("reject", [False, True])
-def test_only_another_leader_ends_a_promise(*, reject: bool) -> None:
-    """Send a follower every other type of message with a later term, including unknown types."""
+@pytest.mark.parametrize("flags", [False, True])
+def test_only_another_leader_ends_a_promise(*, flags: bool) -> None:
+    """Send a follower every other type of message with a later term."""
     group, leader = Group.settled(3)
     voter, rival = group.followers()
-    for kind in set(range(32)) - {raft.MESSAGE_APPEND, raft.MESSAGE_HEARTBEAT}:
-        voter.replica.step(message(kind, voter.id, rival.id, term=leader.term + 1, reject=reject))
+    for kind in set(get_args(Message)) - set(CLAIMS_LEADERSHIP):
+        fields = {name: flags for name in kind.__struct_fields__ if name.startswith("is_")}
+        voter.replica.step(message(kind, voter.id, rival.id, term=leader.term + 1, **fields))
         assert (voter.replica.leader, voter.term) == (leader.id, leader.term), kind
 
 
@@ -68,8 +65,7 @@ def test_member_with_later_term_rejoins(*, leader_dies: bool) -> None:
     group.change(leader, put(b"k"))
     group.wait_until(lambda: not rival.replica.leader)
     for to, sender in (rival, voter), (voter, rival):
-        kind = raft.MESSAGE_PRE_VOTE_RESPONSE
-        to.replica.step(message(kind, to.id, sender.id, term=leader.term + 5, reject=True))
+        to.replica.step(message(raft.term_notice, to.id, sender.id, term=leader.term + 5))
     group.run(3 * ELECTION_TIMEOUT)
     assert voter.term == leader.term < rival.term
     if leader_dies:
@@ -137,6 +133,7 @@ def test_last_voter_waits_for_removed_leaders_lease(
     monkeypatch.setattr(old, "call_soon", call_soon_unless_stuck)
     group.wait_until(lambda: last_voter.replica.state_machine.conf_state.voters == (last_voter.id,))
     old.crash()
+    last_voter.replica.run(last_voter.core.save_commit)
     group.run(5 * MS)  # until the commit index is on disk, too
     last_voter.crash()
     last_voter.start()
@@ -192,7 +189,7 @@ def test_missed_ticks_are_dropped() -> None:
     for _ in range(100):
         follower.replica.tick()
     group.run(20 * MS)
-    assert not ELECTION_MESSAGES & {message.type for message in group.sent}
+    assert not ELECTION_MESSAGES & {type(message) for message in group.sent}
     assert group.leader() is leader
 
 
@@ -200,12 +197,11 @@ def test_malformed_messages_are_ignored() -> None:
     group, leader = Group.settled(3)
     other = group.followers()[0].id
     for kind, from_ in (
-        (raft.MESSAGE_APPEND, 0),  # 0 is not a valid node id
-        (raft.MESSAGE_SNAPSHOT, other),  # the snapshot is missing
-        (99, other),  # there is no such type
-        (raft.MESSAGE_APPEND_RESPONSE, 77),  # there is no such member
+        (raft.append, 0),  # 0 is not a valid node id
+        (raft.heartbeat, other),  # the term has a leader already
+        (raft.append_accepted, 77),  # there is no such member
     ):
-        leader.replica.step(message(kind, leader.id, from_))
+        leader.replica.step(message(kind, leader.id, from_, term=leader.term))
     group.run(SECOND)
     assert not leader.failure_reason
     commit = group.change(leader, put(b"k"), wait=kv.KV_WAIT_ALL)
@@ -216,7 +212,7 @@ def test_faulty_member_cannot_exhaust_the_terms() -> None:
     group, leader = Group.settled(3)
     other = group.followers()[0].id
     for member in group.nodes.values():
-        member.replica.step(message(raft.MESSAGE_VOTE_RESPONSE, member.id, other, term=MAX_INDEX))
+        member.replica.step(message(raft.vote_reply, member.id, other, term=MAX_INDEX))
     leader.crash()
     group.run(SECOND)
     leader.start()

@@ -53,7 +53,7 @@ def membership(states: str, *, pending: bool = False) -> Membership:
     )
 
 
-Change = Callable[[Membership], raft.conf_change_v2]
+Change = Callable[[Membership], raft.conf_change]
 
 
 def add(node: int = 0, address: str = "new:1") -> Change:
@@ -87,8 +87,7 @@ def remove(node: int, min_index: int = 0) -> Change:
 )
 def test_safe_change_is_accepted(states: str, change: Change, kind: int, node: int) -> None:
     conf_change = change(membership(states))
-    assert conf_change.transition == raft.TRANSITION_AUTO
-    assert conf_change.changes == (raft.conf_change_single(kind, node),)
+    assert (conf_change.type, conf_change.node) == (kind, node)
     if kind == raft.CONF_CHANGE_ADD_LEARNER_NODE:
         assert raft.member_info.from_xdr(conf_change.context) == raft.member_info(
             node, "new:1", NO_DIRECTORY_ID
@@ -149,7 +148,7 @@ def test_unsafe_change_is_rejected(states: str, change: Change, code: int, messa
 def test_node_ids_are_not_reused() -> None:
     views = (view(1, "V"),)
     membership = Membership(views, [info(1)], leader=1, commit_index=9, pending=False, highest=5)
-    assert membership.add(0, "new:1").changes[0].node == 6
+    assert membership.add(0, "new:1").node == 6
     with pytest.raises(NodeError, match="use 6"):
         membership.add(3, "new:1")
     with pytest.raises(NodeError, match="too high"):  # it would use up all ids
@@ -185,7 +184,7 @@ DIRECTORY_ID = bytes(range(16))
 OTHER_DIRECTORY_ID = bytes(16 * [7])
 
 
-def change(group: Group, conf_change: raft.conf_change_v2) -> None:
+def change(group: Group, conf_change: raft.conf_change) -> None:
     assert group.wait_for(group.propose_members(group.settle_among(), conf_change)) is None
 
 
@@ -212,7 +211,6 @@ def settled_group(*, logged_id: bytes = DIRECTORY_ID) -> tuple[Group, Member]:
         # The node is still a member, in one role or another.
         (1, members(1, 2, 3), DIRECTORY_ID, False),
         (1, members(1, 2, learners=(3,)), DIRECTORY_ID, False),
-        (1, members(1, 2, old=(1, 2, 3)), DIRECTORY_ID, False),
         # The log links this node id to another directory, or to none.
         (1, members(1, 2), OTHER_DIRECTORY_ID, False),
         (1, members(1, 2), bytes(16), False),
@@ -290,6 +288,6 @@ def test_change_does_not_wait_for_a_node_that_is_down() -> None:
 def test_node_with_truncated_log_stops(term: int, index: int, *, lacks: bool) -> None:
     """Tell the node that its log once had `term` more terms and `index` more entries."""
     _, node = settled_group()
-    state = node.replica.raft.status()
-    node.replica.check_log(state.term + term, state.last_index + index)
+    state = node.replica.raft.state
+    node.replica.check_log(state.term + term, state.log.last_index + index)
     assert ("kvctl member remove 3" in node.failure_reason) is lacks
