@@ -235,3 +235,12 @@ def test_time_under_a_leader_is_measured() -> None:
     group.settle()
     group.run(SECOND)
     assert SECOND <= leader_known_ns() < 10 * SECOND
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_election_needs_a_voter_whose_disk_is_slower_than_any_timeout(size: int) -> None:
+    group, leader = Group.settled(size)
+    for member in group.followers()[: size // 2]:
+        member.disk_delay = lambda: 5 * ELECTION_TIMEOUT // 2  # type: ignore[method-assign]
+    leader.crash()
+    group.settle()
