@@ -236,6 +236,8 @@ class Leader:
         """Greet a new member, and finish whatever the new majority has agreed to already."""
         for feed in self._update_feeds():
             feed.probe_if_stuck()
+            # Its log is empty. A snapshot can be made while somebody is still starting the node.
+            self._log.wants_snapshot |= self._log.base > 0 and self._log.sendable is None
         if self._successor not in self._state.members.voters:
             self._successor = NOBODY
         self.advance_commit()
