@@ -148,9 +148,7 @@ class Node:
             yield Claim("commits", state.term, (entry,))
         # Forget what would only tell equal states apart.
         core.take_fastest_followers()
-        first_waits = {message: number for number, message in reversed(state._held)}
-        held = [(number, message) for message, number in first_waits.items()]
-        state._held = deque(sorted(held, key=lambda pair: (pair[0], repr(pair[1]))))
+        state._held = dict(sorted(state._held.items(), key=lambda pair: (pair[1], repr(pair[0]))))
         if state.is_durable:
             state._write_count = 0
 

@@ -238,9 +238,15 @@ def test_time_under_a_leader_is_measured() -> None:
 
 
 @pytest.mark.parametrize("size", [3, 5])
-def test_election_needs_a_voter_whose_disk_is_slower_than_any_timeout(size: int) -> None:
+@pytest.mark.parametrize("seconds", [2.5, 40])
+def test_election_waits_for_a_slow_voter(size: int, seconds: float) -> None:
+    """The slow voter misses a write, so it cannot win, and no majority is left without it."""
     group, leader = Group.settled(size)
-    for member in group.followers()[: size // 2]:
-        member.disk_delay = lambda: 5 * ELECTION_TIMEOUT // 2  # type: ignore[method-assign]
-    leader.crash()
-    group.settle()
+    slow, *others = group.followers()
+    slow.disk_delay = lambda: int(seconds * SECOND)
+    group.cut_off(slow.id)
+    group.change(leader, put(b"k"))
+    for member in (leader, *others[: size // 2 - 1]):
+        member.crash()
+    group.heal()
+    group.wait_until(group.leader, 4 * seconds * SECOND)
