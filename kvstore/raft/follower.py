@@ -84,7 +84,8 @@ class Follower:
             raise LogConflictError(previous)
         else:
             hint = max(log.last_possibly_shared(previous, append.previous_term), log.committed)
-            state.outbox.append(
+            # The leader may answer with a snapshot, which must not reach the disk before the term.
+            state.send_when_durable(
                 raft.append_rejected(*self._header, append.attempt, hint, log.term(hint))
             )
 

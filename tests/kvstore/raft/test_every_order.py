@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from kvstore._generated import raft
+from kvstore.raft.errors import LogConflictError
 from tests.kvstore.raft.explorer import Event, Scene
 from tests.simulation.mutants import MUTANTS
 
@@ -121,6 +122,18 @@ def snapshot_arrives_after_later_entries() -> int:
 
 
 @explored
+def deposed_leader_meets_a_snapshot() -> int:
+    """Node 1 commits its old entry in a new term, while node 3 has another in its place."""
+    scene = group(1, 2, 3, learners=(4,))
+    scene.play(put(1), reach=[4])
+    scene.play(timeout(3), reach=[2, 3], lose=(raft.append,))
+    scene.play(heartbeat(1), reach=[1, 2])
+    scene.play(timeout(1), reach=[1, 2])
+    actions = heartbeat(1), heartbeat(3), (4, "compact"), (4, "restart")
+    return scene.explore(*actions, slow=[4], down=[2], apart=(1, 3))
+
+
+@explored
 def last_voter_restarts() -> int:
     scene = group(1, 2)
     scene.play(change(1, REMOVE, 1), reach=[1, 2], lose=(raft.commit_notice,))
@@ -167,15 +180,21 @@ def test_every_order_is_safe(explore: Callable[[], int]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("mutant", "explore", "error"),
+    ("mutants", "explore", "error"),
     [
-        ("forget vote on restart", voter_knows_the_term_already, "claims contradict"),
-        ("confirm reads by earlier round", deposed_leader_reads, "a read is stale"),
+        (["forget vote on restart"], voter_knows_the_term_already, "claims contradict"),
+        (["confirm reads by earlier round"], deposed_leader_reads, "a read is stale"),
+        (
+            ["apply before term is stored", "reject before fsync"],
+            deposed_leader_meets_a_snapshot,
+            "has lost changes",
+        ),
     ],
 )
 def test_mutant_is_detected(
-    mutant: str, explore: Callable[[], int], error: str, monkeypatch: pytest.MonkeyPatch
+    mutants: list[str], explore: Callable[[], int], error: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    MUTANTS[mutant].apply(monkeypatch)
-    with pytest.raises(AssertionError, match=error):
+    for mutant in mutants:
+        MUTANTS[mutant].apply(monkeypatch)
+    with pytest.raises((AssertionError, LogConflictError), match=error):
         explore()
