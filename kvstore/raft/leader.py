@@ -102,7 +102,7 @@ class Leader:
         """Append commands. Raises `ProposalDroppedError`."""
         log = self._log
         backlog = log.size() - log.offset(max(log.applied, self._first_index))
-        if backlog and backlog + sum(map(len, commands)) > self._state.options.max_uncommitted_size:
+        if backlog and backlog + sum(map(len, commands)) > self._state.options.max_backlog_bytes:
             raise ProposalDroppedError("too many entries are waiting to be applied")
         self._append(raft.ENTRY_NORMAL, version, commands)
 

@@ -8,7 +8,7 @@ rules have to keep a leader or candidate within one change of the newest one in 
 - A leader appends a change only when it has applied the previous one (`Leader.propose_change`).
 - Hence every change in a log is committed, except perhaps the last. An append says so, and a node
   that restarts concludes it (`State.__init__`).
-- A node does not campaign until it has applied all committed changes (`State.may_campaign`).
+- A node starts no election until it has applied all committed changes (`State.may_campaign`).
 
 Two more keep elections possible while nodes disagree about the members: a node votes even if it
 does not think of itself as a voter, and tells the candidate what is committed (`election`).
@@ -16,12 +16,20 @@ does not think of itself as a voter, and tells the candidate what is committed (
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import raft
 from kvstore.raft.errors import InvalidConfChangeError
 
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
 NOBODY: Final = 0
+
+
+def group_of(voters: Iterable[int], learners: Iterable[int] = ()) -> raft.conf_state:
+    """Return the record of these members."""
+    return raft.conf_state(sorted(voters), (), sorted(learners), (), unused_3=False)
 
 
 def conf_change_of(entry: raft.entry) -> raft.conf_change | None:
@@ -30,7 +38,7 @@ def conf_change_of(entry: raft.entry) -> raft.conf_change | None:
         return raft.conf_change.from_xdr(entry.data)
     if entry.type == raft.ENTRY_CONF_CHANGE_V2:
         old = raft.conf_change_v2.from_xdr(entry.data)
-        if old.transition == raft.TRANSITION_AUTO and len(old.changes) == 1:
+        if not old.unused and len(old.changes) == 1:
             return raft.conf_change(old.changes[0].type, old.changes[0].node, old.context)
     return None
 
@@ -46,7 +54,7 @@ def changed_members(members: raft.conf_state, change: raft.conf_change) -> raft.
         learners.add(change.node)
     elif change.type != raft.CONF_CHANGE_REMOVE_NODE:
         raise InvalidConfChangeError(f"unknown type of membership change: {change.type}")
-    result = raft.conf_state(sorted(voters), (), sorted(learners), (), auto_leave=False)
+    result = group_of(voters, learners)
     if not is_valid_group(result):
         raise InvalidConfChangeError(f"the change of node {change.node} leaves no valid group")
     return result
@@ -58,5 +66,5 @@ def is_valid_group(members: raft.conf_state) -> bool:
     return (
         bool(members.voters)
         and len({*nodes} - {NOBODY}) == len(nodes) <= raft.MEMBERS_MAX
-        and not (members.voters_outgoing or members.learners_next or members.auto_leave)
+        and not (members.unused_1 or members.unused_2 or members.unused_3)
     )

@@ -29,9 +29,9 @@ class RaftOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Limit for the number of appends that a follower has yet to accept."""
     max_inflight_bytes: int = MAX_INFLIGHT_BYTES
     """Limit for their total size. The last append may exceed it."""
-    max_committed_size: int = 16 << 20
+    max_applying_bytes: int = 16 << 20
     """Limit for the entries that the driver has been given, and has yet to apply."""
-    max_uncommitted_size: int = 64 << 20
+    max_backlog_bytes: int = 64 << 20
     """Limit for a leader's proposals that are not applied yet."""
 
     def __post_init__(self) -> None:

@@ -20,10 +20,10 @@ SNAPSHOT_POINT = raft.snapshot_metadata(
     term=9,
     members=raft.conf_state(
         voters=(1, 2, OWNER.node_id),
-        voters_outgoing=(1, 2),
+        unused_1=(1, 2),
         learners=(4,),
-        learners_next=(2,),
-        auto_leave=True,
+        unused_2=(2,),
+        unused_3=True,
     ),
 )
 LAST_STATE = raft.hard_state(term=9, vote=OWNER.node_id, commit=107)

@@ -50,7 +50,7 @@ LIMITS: dict[str, tuple[object, ...]] = {
     "writes in the log": (
         "test_changes_wait_for_room_in_the_log",
         OPTIONS.max_in_log,
-        OPTIONS.max_uncommitted_size,
+        OPTIONS.max_backlog_bytes,
     ),
     "leases": ("test_excess_lease_is_rejected", command_results.LEASES_MAX),
     "watches": ("test_excess_watch_is_rejected", MAX_WATCHES, MAX_WATCHES * CALLER_SHARE),

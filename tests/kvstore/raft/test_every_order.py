@@ -9,6 +9,7 @@ import pytest
 from kvstore._generated import raft
 from kvstore.raft.errors import LogConflictError
 from tests.kvstore.raft.explorer import Event, Scene
+from tests.kvstore.records import members
 from tests.simulation.mutants import MUTANTS
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
@@ -39,7 +40,7 @@ def change(node: int, kind: int, member: int) -> Event:
 
 
 def group(*voters: int, learners: tuple[int, ...] = (), leader: int = 1) -> Scene:
-    scene = Scene(raft.conf_state(voters, (), learners, (), auto_leave=False))
+    scene = Scene(members(*voters, learners=learners))
     if leader:
         scene.play(timeout(leader), reach=voters + learners)
     return scene

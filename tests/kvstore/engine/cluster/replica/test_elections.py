@@ -91,7 +91,7 @@ def test_last_voter_keeps_promise_made_after_restart(monkeypatch: pytest.MonkeyP
     for _ in range(5):
         old.get(b"k")
         read_for(2)
-    monkeypatch.setattr(old.replica, "apply", lambda _entries: None)
+    monkeypatch.setattr(old.core, "can_apply", lambda: False)
     group.propose_members(old, member_change(raft.CONF_CHANGE_REMOVE_NODE, old.id))
     read_for(2 * ELECTION_TICKS)
     voter.crash()

@@ -45,12 +45,10 @@ def view(node: int, state: str) -> MemberView:
     )
 
 
-def membership(states: str, *, pending: bool = False) -> Membership:
+def membership(states: str) -> Membership:
     views = tuple(view(node, state) for node, state in enumerate(states, 1))
     infos = [info(member.id) for member in views]
-    return Membership(
-        views, infos, leader=1, commit_index=COMMIT_INDEX, pending=pending, highest=len(states)
-    )
+    return Membership(views, infos, leader=1, commit_index=COMMIT_INDEX, highest=len(states))
 
 
 Change = Callable[[Membership], raft.conf_change]
@@ -147,7 +145,7 @@ def test_unsafe_change_is_rejected(states: str, change: Change, code: int, messa
 
 def test_node_ids_are_not_reused() -> None:
     views = (view(1, "V"),)
-    membership = Membership(views, [info(1)], leader=1, commit_index=9, pending=False, highest=5)
+    membership = Membership(views, [info(1)], leader=1, commit_index=9, highest=5)
     assert membership.add(0, "new:1").node == 6
     with pytest.raises(NodeError, match="use 6"):
         membership.add(3, "new:1")
@@ -155,10 +153,11 @@ def test_node_ids_are_not_reused() -> None:
         membership.add(1 << 63, "new:1")
 
 
-@pytest.mark.parametrize("change", [add(), promote(2), remove(2)])
-def test_second_change_is_rejected_as_busy(change: Change) -> None:
+def test_second_change_is_rejected_as_busy() -> None:
+    group, leader = Group.settled(3)
+    group.propose_members(leader, member_change(raft.CONF_CHANGE_ADD_LEARNER_NODE, 4))
     with pytest.raises(NodeError) as error:
-        change(membership("VLV", pending=True))
+        group.propose_members(leader, member_change(raft.CONF_CHANGE_ADD_LEARNER_NODE, 5))
     assert error.value.code == kv.KV_BUSY
     assert error.value.retry_after_ms
 
