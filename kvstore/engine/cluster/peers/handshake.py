@@ -56,6 +56,10 @@ class NodeMismatchError(HandshakeError):
     """The other node holds the key, but is not the node that was called."""
 
 
+class VersionMismatchError(HandshakeError):
+    """The two nodes have no version of the peer protocol in common."""
+
+
 def _mac(key: bytes, label: bytes, *parts: bytes) -> bytes:
     return hmac.digest(key, label + b"".join(parts), "sha256")
 
