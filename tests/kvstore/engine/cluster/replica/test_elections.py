@@ -250,3 +250,18 @@ def test_election_waits_for_a_slow_voter(size: int, seconds: float) -> None:
         member.crash()
     group.heal()
     group.wait_until(group.leader, 4 * seconds * SECOND)
+
+
+def test_restarted_voter_keeps_its_promise() -> None:
+    group, leader = Group.settled(3)
+    voter, rival = group.followers()
+    voter.crash()
+    group.cut_off(voter.id)
+    voter.start()
+    term = leader.term + 1
+    for duration, vote in ((ELECTION_TIMEOUT - MS, False), (2 * MS, True)):
+        group.run(duration)
+        voter.replica.step(
+            message(raft.vote_request, voter.id, rival.id, term=term, last_term=term)
+        )
+        assert ((voter.term, voter.core.state.vote) == (term, rival.id)) == vote
