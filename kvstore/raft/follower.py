@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, assert_never
 
 from kvstore._generated import raft
 from kvstore.raft.errors import LogConflictError
 from kvstore.raft.members import NOBODY
+from kvstore.raft.messages import FromLeader
 from kvstore.raft.state import ReadPermit
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class Follower:
 
     def receive(self, message: Message) -> None:
         """Handle a message of this term."""
-        if message.from_ != self.leader:
+        if message.from_ != self.leader or not isinstance(message, FromLeader):
             return
         state = self._state
         match message:
@@ -57,8 +58,8 @@ class Follower:
                 state.commit_accepted(message.commit)
                 # The reply only denies a later term. No crash can undo that, so it need not wait.
                 state.outbox.append(raft.heartbeat_reply(*self._header, message.round))
-            case raft.commit_notice() if state.log.has(message.commit, message.commit_term):
-                state.log.commit(message.commit)
+            case raft.commit_notice():
+                state.log.commit_if_present(message.commit, message.commit_term)
             case raft.read_reply():
                 state.permits.append(ReadPermit(message.read_id, message.index))
             case raft.install_snapshot():
@@ -67,7 +68,7 @@ class Follower:
             case raft.take_over():
                 self.take_over_ticks = state.options.election_ticks
             case _:
-                pass
+                assert_never(message)
 
     def _append(self, append: raft.append) -> None:
         state, log, previous = self._state, self._state.log, append.previous_index

@@ -7,7 +7,7 @@ and a new commit index goes to none. The rest is sent in batches, by `send_postp
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, assert_never
 
 import msgspec
 
@@ -15,6 +15,7 @@ from kvstore._generated import raft
 from kvstore.raft.errors import InvalidConfChangeError, MalformedMessageError, ProposalDroppedError
 from kvstore.raft.feed import Feed
 from kvstore.raft.members import NOBODY, changed_members
+from kvstore.raft.messages import ToLeader
 from kvstore.raft.state import ReadPermit
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ class Leader:
     def receive(self, message: Message) -> None:
         """Handle a message of this term. Ignore it unless it is from a member."""
         feed = self.feeds.get(message.from_)
-        if feed is None:
+        if feed is None or not isinstance(message, ToLeader):
             return
         match message:
             case raft.append_accepted():
@@ -93,7 +94,7 @@ class Leader:
                 self.request_read(message.read_id, message.from_)
                 return  # unlike a reply, it does not show that the follower hears this leader
             case _:
-                return
+                assert_never(message)
         feed.silent_ticks = 0
 
     # ------------------------------------------------------------------ entries
