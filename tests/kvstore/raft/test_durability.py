@@ -165,3 +165,12 @@ def test_nothing_leads_to_a_snapshot_before_the_term_is_stored() -> None:
     core.written(output.write.number)
     output = core.take_output()
     assert ([*map(type, output.messages)], output.to_apply) == ([raft.append_rejected], log_of(1))
+
+
+def test_voters_timeout_begins_after_its_write() -> None:
+    core = core_of(1, 2, 3)
+    tell(core, raft.vote_request, term=1)
+    tick(core, 100 * TIMEOUT)
+    assert not sent(core, raft.vote_request)
+    tick(core, TIMEOUT)
+    assert sent(core, raft.vote_request)

@@ -81,7 +81,11 @@ def test_removed_leader_announces_the_commit_and_steps_down() -> None:
     core.propose_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 1))
     tell(core, raft.append_accepted, index=2)
     assert sent(core, raft.commit_notice)[-1].commit == 2
+    core.propose([b"a"])
+    tell(core, raft.append_accepted, index=3)
+    assert not sent(core, raft.commit_notice)
     core.set_members(2, members(2))
+    assert sent(core, raft.commit_notice)[-1].commit == 3
     assert not core.is_leader
 
 
@@ -179,3 +183,15 @@ def test_refusal_names_the_commit() -> None:
     tell(core, raft.vote_request, is_pre_vote=True, last_index=2, last_term=1)
     (reply,) = sent(core, raft.vote_reply)
     assert (reply.is_granted, reply.commit, reply.commit_term) == (False, 2, 1)
+
+
+def test_request_to_take_over_expires() -> None:
+    core = core_of(1, 2, 3, term=1)
+    tell(core, raft.append, commit=1, entries=(change_at(1),))
+    tell(core, raft.take_over)
+    for _ in range(TIMEOUT):
+        tell(core, raft.heartbeat)
+        core.tick()
+    settle(core)
+    core.set_members(1, members(1, 2, 3, 4))
+    assert core.leader == 2

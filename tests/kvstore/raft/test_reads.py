@@ -113,3 +113,12 @@ def test_request_confirms_nothing_else() -> None:
     output = core.take_output()
     replies = [reply.read_id for reply in output.messages if isinstance(reply, raft.read_reply)]
     assert (replies, output.permits) == ([b"voter"], [])
+
+
+def test_reader_gets_the_commit_index_that_was_postponed() -> None:
+    core = leader_of(1, 2, 3)
+    core.propose([b"a"])
+    tell(core, raft.append_accepted, index=2)
+    assert not sent(core, raft.commit_notice)
+    tell(core, raft.read_request)
+    assert [notice.commit for notice in sent(core, raft.commit_notice)] == [2]

@@ -136,3 +136,22 @@ def test_silent_follower_pins_no_entries_and_gets_no_snapshot() -> None:
     core.state.log.snapshot_made(raft.snapshot_metadata(2, 1, members(1, 2, 3)))
     tick(core, 3)
     assert not sent(core, raft.install_snapshot, 3)
+
+
+def test_follower_pins_the_entries_after_the_snapshot_that_it_needs() -> None:
+    core = leader_of(1, 2, conf_state=members(1, 2, 3))
+    log = core.state.log
+    core.propose([b"a"] * 3)
+    tell(core, raft.append_accepted, index=4)
+    settle(core)
+    core.applied(4)
+    log.compact(2)
+    log.snapshot_made(raft.snapshot_metadata(2, 1, members(1, 2, 3)))
+    assert core.last_unneeded_index(max_silence=1) == 2
+    tell(core, raft.append_rejected, 3)
+    assert sent(core, raft.install_snapshot, 3)
+    log.snapshot_made(raft.snapshot_metadata(3, 1, members(1, 2, 3)))
+    tell(core, raft.append_accepted, 3, index=1)  # a late reply, which must not end the transfer
+    tick(core, 2)
+    assert not sent(core, raft.append, 3)
+    assert core.last_unneeded_index(max_silence=1) == 2
