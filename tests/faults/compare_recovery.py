@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from kvstore._generated import kv
 from tests.faults.network import CLIENT_HOST, Network, RemoteCluster, thread_on
@@ -26,7 +27,7 @@ SETTLING_TIME = 1.2
 """Seconds after which a restarted node votes again."""
 
 
-def call(node: Kvd, procedure: str, count: int = 1, **fields: object) -> None:
+def call(node: Kvd, procedure: str, count: int = 1, **fields: Any) -> None:
     """Call a node until `count` calls have succeeded, without the client library's backoff."""
     request, deadline = arguments(procedure, **fields), time.monotonic() + 120
     with node.calls() as client:
