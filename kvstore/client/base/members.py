@@ -87,6 +87,7 @@ class Members:
         addresses.
         """
         self.addresses: tuple[str, ...] = ()
+        self._has_current_list = False  # True once a node with a leader has named the members
         self.cluster_id = cluster_id
         self.is_confirmed = bool(cluster_id)
         """False until the cluster has shown that it has a quorum. It may be an abandoned one."""
@@ -111,13 +112,18 @@ class Members:
     def update(self, reply: StatusReply) -> None:
         """Replace the members with those in a node's status, if the node has a leader.
 
+        The list of a node without a leader may be outdated. It is still better than none, provided
+        that the cluster is confirmed, so that a stranger at an old address rejects all calls.
+
         If all configured addresses are local, the client may be using a tunnel. It then accepts
         only local addresses, so that nothing leaves this host unprotected. All other clients ignore
         local addresses, which are valid only on the node's host.
         """
         self.uses_etcd = "engine" in reply.properties
-        if not reply.status.leader.id:
+        has_leader = bool(reply.status.leader.id)
+        if not has_leader and (self._has_current_list or not self.is_confirmed):
             return
+        self._has_current_list = has_leader
         are_all_local = all(map(is_local, self.configured))
         addresses = []
         for member in reply.status.members:
@@ -126,7 +132,7 @@ class Members:
                 addresses.append(address)
         self.addresses = tuple(addresses)
         # Keep a known id current, because it changes when the cluster is restored from a backup.
-        if self.cluster_id:
+        if self.cluster_id and has_leader:
             self.adopt_cluster(reply.header.cluster_id)
             if monotonic() > self._adoption_time + STEP_DOWN_TIME:
                 self.is_confirmed = True

@@ -102,6 +102,18 @@ def test_node_cannot_send_its_client_to_a_unix_socket() -> None:
     assert SOCKET not in tried_addresses(error, 9)
 
 
+def test_node_without_a_leader_names_members_only_if_none_are_known() -> None:
+    leaderless = status_with_members("a:1", "b:1")
+    leaderless.status.leader.id = 0
+    unconfirmed, members = Members([A]), Members([A], cluster_id=7)
+    unconfirmed.update(leaderless)
+    members.update(leaderless)
+    assert (unconfirmed.addresses, members.addresses, members.cluster_id) == ((), (B,), 7)
+    members.update(status_with_members("a:1", "c:1"))
+    members.update(leaderless)
+    assert members.addresses == (C,)
+
+
 def test_members_are_tried_after_configured_nodes_fail() -> None:
     nodes = NodeSelector([A])
     nodes.members.update(status_with_members("b:1"))
