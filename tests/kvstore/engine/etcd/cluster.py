@@ -89,8 +89,7 @@ class EtcdCluster:
         try:
             for member in range(len(self._ports)):
                 self._launch(member)
-            for member in range(len(self._ports)):
-                self._wait_until_healthy(member)
+            self.wait_until_healthy()
             if self._user:
                 self._enable_authentication()
         except BaseException:
@@ -133,6 +132,14 @@ class EtcdCluster:
         finally:
             for member in members:
                 self.thaw(member)
+
+    def wait_until_healthy(self) -> None:
+        """Wait until every running member can reach a quorum.
+
+        This needs no login, unlike `ctl`, which fails if there is no leader for two seconds.
+        """
+        for member in self._processes:
+            self._wait_until_healthy(member)
 
     def followers(self) -> list[int]:
         """Return the numbers of all members except the leader."""

@@ -100,7 +100,7 @@ async def test_member_without_leader_still_answers(etcd: EtcdCluster) -> None:
         while (status := await client.status(soon())).leader:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         assert status.header.revision
-    await asyncio.to_thread(etcd.leader)
+    await asyncio.to_thread(etcd.wait_until_healthy)  # other tests share the cluster
 
 
 async def test_warning_comes_before_alarm(
