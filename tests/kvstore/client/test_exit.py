@@ -1,0 +1,83 @@
+"""Programs that still use a store while Python shuts down, when no other thread runs any more."""
+
+from __future__ import annotations
+
+import pytest
+
+import kvstore
+from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.cluster import python
+
+# With this timeout, a program that waits for a thread in vain fails the test.
+CONNECT = "import sys, time, kvstore\nstore = kvstore.connect(sys.argv[1], timeout=3000)\n"
+
+GENERATOR = """
+def rows():
+    with {block}:
+        time.sleep(0.1)  # until the threads wait for the cluster, and use its only connection
+        yield
+"""
+
+ENDINGS = {
+    "left open": "generator = rows()\nnext(generator)",
+    # The traceback is dropped before the modules are, so imports still work.
+    "in a traceback": "sys.excepthook = lambda *_: None\n(lambda rows: next(rows) + 1)(rows())",
+}
+
+BLOCKS = {
+    "lock": "store.lock('job', ttl=3000)",
+    "campaign": "store.election('job').campaign('me', ttl=3000)",
+    "lease": "store.lease(3000)",
+    "register": "store.register('k', 'v', ttl=3000)",
+    "watch": "store.watch('k')",
+}
+
+FINALIZER = """
+class Guard:
+    def __del__(self):
+        try:
+            {call}
+        except Exception as error:
+            print(error)
+
+guard = Guard()
+"""
+
+
+@pytest.mark.core
+def test_open_generator_releases_its_lock(cluster: Cluster) -> None:
+    test_block_in_generator_ends(cluster, BLOCKS["lock"], ENDINGS["left open"])
+
+
+@pytest.mark.parametrize("ending", ENDINGS.values(), ids=ENDINGS)
+@pytest.mark.parametrize("block", BLOCKS.values(), ids=BLOCKS)
+def test_block_in_generator_ends(cluster: Cluster, block: str, ending: str) -> None:
+    result = python(CONNECT + GENERATOR.format(block=block) + ending, cluster.servers)
+    assert result.stderr == ""
+    with kvstore.connect(cluster.servers, timeout=60) as store:
+        assert list(store.leases()) == []
+
+
+@pytest.mark.parametrize(
+    ("call", "keys"),
+    [
+        ("store.put('b', store.get('a').value)", [b"a", b"b"]),
+        ("store.put('b', 'v', ttl=3000)", [b"a", b"b"]),
+        ("store.delete('a')", []),
+        ("store.delete(prefix='a')", []),
+    ],
+)
+def test_finalizer_writes(cluster: Cluster, call: str, keys: list[bytes]) -> None:
+    with kvstore.connect(cluster.servers, timeout=60) as store:
+        store.put("a", "v")
+        assert python(CONNECT + FINALIZER.format(call=call), cluster.servers).stdout == ""
+        assert [item.key for item in store.range(prefix="")] == keys
+
+
+@pytest.mark.parametrize("call", ["lock.acquire()", "store.lock('job')", "store.txn().commit()"])
+def test_finalizer_fails_clearly(cluster: Cluster, call: str) -> None:
+    program = CONNECT + "lock = store.lock('job', ttl=3000)\nlock.acquire().release()\n"
+    result = python(program + FINALIZER.format(call=call), cluster.servers)
+    assert "shutting down" in result.stdout
+    with kvstore.connect(cluster.servers, timeout=60) as store:
+        assert list(store.leases()) == []
