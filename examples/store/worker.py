@@ -8,11 +8,12 @@
     jobs/1: a mail to Ann
 
 It does new jobs as soon as you put them, until Ctrl-C. Start a second worker in another terminal:
-it waits for the lock, and takes over when the first one stops or dies. If a worker dies during a
-job, the next one does that job again.
+it waits for the lock, and takes over when the first one stops or dies. If a worker dies or loses
+the cluster during a job, that job is done again.
 """
 
 import sys
+import time
 from contextlib import suppress
 
 import kvstore
@@ -24,10 +25,9 @@ def do_job(job: kvstore.Item) -> None:
     print(line.decode(errors="backslashreplace"), flush=True)
 
 
-def work(store: kvstore.Store) -> None:
-    """Wait for the lock. Then do the jobs that exist, and each new one."""
-    print("waiting for the lock", flush=True)
-    with store.lock("worker", ttl=10) as held, store.follow(prefix="jobs/") as events:
+def do_jobs(store: kvstore.Store, held: kvstore.HeldLock) -> None:
+    """Do the jobs that exist, and each new one."""
+    with store.follow(prefix="jobs/") as events:
         print("waiting for jobs", flush=True)
         for event in events:
             if event.kind != "put":
@@ -37,6 +37,18 @@ def work(store: kvstore.Store) -> None:
             do_job(job)
             with suppress(kvstore.ConflictError):  # somebody has put another job there meanwhile
                 store.delete(job.key, if_revision=job.mod_revision)
+
+
+def work(store: kvstore.Store) -> None:
+    """Do jobs while holding the lock. After an outage, wait for the lock again."""
+    while True:
+        print("waiting for the lock", flush=True)
+        with store.lock("worker", ttl=10) as held:
+            try:
+                do_jobs(store, held)
+            except kvstore.KvError as error:
+                print(f"worker.py: {error}", file=sys.stderr)
+                time.sleep(1)
 
 
 def main() -> None:

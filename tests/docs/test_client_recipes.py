@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import re
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,11 +17,13 @@ import pytest
 
 import kvstore
 from tests.docs.pages import AWKWARD_KEYS, blocks, page, section
-from tests.kvstore.cluster import ENVIRONMENT, Kvd, started, within
+from tests.kvstore.cluster import ENVIRONMENT, ROOT, Kvd, started, within
 from tests.support.environment.network_namespaces import first_line
 from tests.support.processes.fork_server import FORKED_PYTHON
 
 TIMEOUT = 60.0
+
+WORKER = ROOT / "examples/store/worker.py"
 
 Process = subprocess.Popen[str]
 Start = Callable[..., Process]
@@ -140,10 +143,51 @@ def test_second_process_takes_over(
 
 def test_deposed_leader_campaigns_again(store: kvstore.Store, start: Start) -> None:
     program = re.sub(r"print\(.*", "time.sleep(0.01)", recipe("### Leader election"))
-    start("import time\n" + re.sub(r" +break.*", "", program))  # as the page says
+    start(re.sub(r" +break.*", "", program))  # as the page says
     leaders = store.election("scheduler").observe()
     store.lease_revoke(next(leaders).lease)
     assert next(leaders).text == "host-a"
+
+
+@pytest.mark.slow
+def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
+    """The outage outlasts each default timeout, and every program calls the store in its work."""
+    write = 'store.put("{}", "yes"); time.sleep(0.1)'
+    programs = {
+        "follower": recipe("### Live configuration").replace(
+            "print(config)", "if config.get(b'settings/outage'): " + write.format("follower")
+        ),
+        "leader": re.sub(r'print\("work.*', write.format("leader"), recipe("### Leader election")),
+        "registered": re.sub(r"print\(.*", "input()", recipe("### Service registration")).replace(
+            "services/web/host-a", "registered"
+        ),
+        "worker": WORKER.read_text().replace("    do_job(job)", "    " + write.format("worker")),
+    }
+    with ExitStack() as stack:
+        node = stack.enter_context(Kvd(tmp_path))
+        store = stack.enter_context(kvstore.connect(node.server, timeout=TIMEOUT))
+        options = {"stdin": subprocess.PIPE, "env": ENVIRONMENT | {"KVCTL_SERVER": node.server}}
+        processes = {}
+        for name, text in programs.items():
+            program = re.sub(r" +break.*", "", text).replace("localhost:9001", node.server)
+            words = FORKED_PYTHON, "-c", "import time\n" + program
+            processes[name] = stack.enter_context(started(*words, **options))
+        store.put("jobs/1", "before")
+        for key in "settings/colour", "leader", "registered", "worker":
+            assert within(TIMEOUT, lambda key=key: store.get(key)), key
+        old_lease = store.election("scheduler").leader().lease
+        node.kill()
+        assert node.server in first_line(processes["leader"].stdout)  # its put has failed
+        time.sleep(5)  # until the worker has lost its lock, too
+        node.start()
+        for key in programs:
+            store.delete(key)
+        store.put("settings/outage", "over")
+        store.put("jobs/2", "after")
+        for key in programs:
+            assert within(TIMEOUT, lambda key=key: store.get(key)), key
+        assert store.election("scheduler").leader().lease != old_lease
+        assert [process.poll() for process in processes.values()] == [None] * len(programs)
 
 
 def test_registration_lasts_as_long_as_its_process(store: kvstore.Store, start: Start) -> None:
