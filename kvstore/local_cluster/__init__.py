@@ -6,5 +6,5 @@ The rules:
 2. Signals are sent only to the cluster's own nodes. A node's process keeps its pid file locked, so
    no other process is mistaken for it.
 3. Every call is safe to repeat. If a call fails or is interrupted, it stops the processes that it
-   has started.
+   has started, unless they are a working majority.
 """

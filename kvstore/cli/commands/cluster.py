@@ -91,6 +91,12 @@ def configure_cluster(parser: CommandParser) -> None:
         "shared memory for each hot key, as with kvd (default: 4096)",
         digits_in(range(1, 1 << 63), "a number of bytes without a unit, such as 16384"),
     )
+    add_option(
+        commands["start"],
+        "--replace=ID",
+        "delete a node whose data is lost or damaged, and start a new one on its port",
+        positive,
+    )
     add_option(commands["start"], "--no-rpcbind", "do not register with this host's rpcbind")
     commands["start"].description = (
         "Start the nodes, and wait for a leader. Without --timeout, wait as long as the nodes "
@@ -132,6 +138,7 @@ def run_cluster_start(options: argparse.Namespace) -> ExitCode:
         kvd=kvd_options,
         timeout=options.explicit_timeout,
         key_file=_key_file(options),
+        replace=options.replace,
     )
     directory = _directory(options)
     if options.dir is None and options.default_dir != default_directory():
