@@ -74,6 +74,26 @@ def test_finalizer_writes(cluster: Cluster, call: str, keys: list[bytes]) -> Non
         assert [item.key for item in store.range(prefix="")] == keys
 
 
+FROZEN_THREAD = """
+import operator, threading
+from kvstore.client.drivers.sync_driver import Canceller
+
+canceller, ready = Canceller(), threading.Event()
+store._driver._calls.add(canceller)
+mutexes = canceller._mutex, store._driver.runner._mutex
+steps = [mutex.acquire for mutex in mutexes] + [ready.set, threading.Event().wait]
+# A function of this program would keep its variables alive.
+threading.Thread(target=list, args=[map(operator.call, steps)], daemon=True).start()
+ready.wait()
+"""
+
+
+def test_finalizer_needs_no_mutex_of_another_thread(cluster: Cluster) -> None:
+    call = "store.close(); print(store.put('k', 'v').revision > 0)"
+    result = python(CONNECT + FROZEN_THREAD + FINALIZER.format(call=call), cluster.servers)
+    assert result.stdout == "True\n"
+
+
 @pytest.mark.parametrize("call", ["lock.acquire()", "store.lock('job')", "store.txn().commit()"])
 def test_finalizer_fails_clearly(cluster: Cluster, call: str) -> None:
     program = CONNECT + "lock = store.lock('job', ttl=3000)\nlock.acquire().release()\n"
