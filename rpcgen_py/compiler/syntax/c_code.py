@@ -9,6 +9,7 @@ from rpcgen_py.compiler.syntax.modules import PERCENT_INCLUDE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
+    from pathlib import Path
 
     from rpcgen_py.compiler.source import PercentLines
     from rpcgen_py.compiler.syntax.modules import ModuleReader, ModuleSource
@@ -17,14 +18,19 @@ if TYPE_CHECKING:
 class CCode:
     """The `%` lines of some modules, in the order in which gcc reads them.
 
-    `find_module` returns the module from which rpcgen makes a header that a module includes.
+    `find_module` returns the module from which rpcgen makes a header that a module includes, and
+    `find_header` returns the header itself.
     """
 
     def __init__(
-        self, reader: ModuleReader, find_module: Callable[[ModuleSource, str], ModuleSource | None]
+        self,
+        reader: ModuleReader,
+        find_module: Callable[[ModuleSource, str], ModuleSource | None],
+        find_header: Callable[[ModuleSource, str], Path | None],
     ) -> None:
         self._reader = reader
         self._find_module = find_module
+        self._find_header = find_header
         self._pending: dict[PercentLines, ModuleSource] = {}
 
     def lines(self, near: Sequence[ModuleSource], far: Sequence[ModuleSource]) -> Iterator[str]:
@@ -65,7 +71,7 @@ class CCode:
             included = self._find_module(owner, match[2])
             if included and included is not owner:
                 yield from self._expand(included, included.header_lines)
-            if path := self._reader.c_headers.find(match[2], owner.file.path.parent):
+            if path := self._find_header(owner, match[2]):
                 yield f'#include "{path.absolute().as_posix()}"'
             elif not included:
                 yield f"#include <{match[2]}>"

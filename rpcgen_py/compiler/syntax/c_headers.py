@@ -119,9 +119,9 @@ class CHeaders:
         self._include_dirs = [*include_dirs, *(path / multiarch for path in include_dirs)]
         self._defines = {**PLATFORM_MACROS, **defines}
 
-    def find(self, header: str, source_dir: Path) -> Path | None:
-        """Return the path of a header in `source_dir` or in a -I directory, or None."""
-        paths = (directory / header for directory in (source_dir, *self._include_dirs))
+    def find(self, header: str, directories: Sequence[Path]) -> Path | None:
+        """Return the path of a header in `directories`, or else in a -I directory, or None."""
+        paths = (directory / header for directory in (*directories, *self._include_dirs))
         return next(filter(self._sources.has, paths), None)
 
     def read(self, code: str, other_macros: Iterable[str]) -> CDefinitions:
