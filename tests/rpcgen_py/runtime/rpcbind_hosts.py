@@ -25,9 +25,8 @@ Netid = Literal["local", "tcp", "udp", "tcp6", "udp6"]
 IP_NETIDS: tuple[Netid, ...] = ("tcp", "udp", "tcp6", "udp6")
 NETIDS: tuple[Netid, ...] = ("local", *IP_NETIDS)
 
-SOCKET = "/run/rpcbind.sock"
-RPCBIND_ADDRESSES = ("tcp://:111", "udp://:111", f"unix://{SOCKET}")
-"""The addresses on which rpcbind listens."""
+RPCBIND_ADDRESSES = ("tcp://:111", "udp://:111")
+"""The addresses of the documented command that replaces rpcbind."""
 
 CLONE_NEWNET = 0x40000000
 TIMEOUT = 5.0
