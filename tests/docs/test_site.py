@@ -60,6 +60,14 @@ def test_reference_has_every_public_name(site: Path, package: ModuleType) -> Non
 
 
 @pytest.mark.slow
+def test_api_page_links_to_the_modules(site: Path) -> None:
+    article = (site / "docs/api.html").read_text().partition("<article")[2].split("</article>")[0]
+    pages = {path.name for path in (site / "docs/api").glob("*.html")}
+    assert set(re.findall(r'href="api/([\w.]+)"', article)) == pages
+    assert "build/site" not in article
+
+
+@pytest.mark.slow
 def test_signatures_list_their_options(site: Path) -> None:
     assert "Unpack" not in (site / "docs/api/kvstore.html").read_text()
 
