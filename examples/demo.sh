@@ -147,6 +147,8 @@ if [ "$registry" = none ]; then
     server=localhost:$port
 fi
 run "calc-client --auth=sys $server add 7 9"
+echo "# Without generated code, rpcgen-py reads calc.x at run time, and xdrlib3 encodes the call."
+run "rpcgen-py call --auth=sys $server interfaces/calc.x CALC_V1.ADD '{\"a\": 7, \"b\": 9}'"
 code=0
 run "calc-client --uid=$other_uid $server add 7 9" 2>&1 || code=$?
 [ "$code" = 4 ] || fail "the calculator did not refuse uid $other_uid"

@@ -94,6 +94,9 @@ CALLS = """\
 $ calc-client --auth=sys localhost add 7 9
 Using AUTH_SYS (uid=1000, gid=1000)
 Result: 16
+# Without generated code, rpcgen-py reads calc.x at run time, and xdrlib3 encodes the call.
+$ rpcgen-py call --auth=sys localhost interfaces/calc.x CALC_V1.ADD '{"a": 7, "b": 9}'
+16
 $ calc-client --uid=9999 localhost add 7 9
 AUTH failed: RPC: Authentication error
 """
@@ -152,7 +155,7 @@ def test_demo_shows_everything_and_cleans_up(host: PrivateHost, user: dict[str, 
     _, hot_key, _, calculator, c, _ = run_demo(host.inside, user)
     assert "\n9998 of 10000 reads came from shared memory" in hot_key
     assert calculator.endswith("Registered with rpcbind (AUTH_SYS)\n" + CALLS)
-    assert "#" not in calculator + c
+    assert "#" not in calculator.removesuffix(CALLS) + c
     assert re.findall(r"^[^$].*", c, re.MULTILINE) == ["Hello World", "42"]
     assert_is_empty(host)
 
