@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from rpcgen_py import load
+from rpcgen_py.compiler import ir
+from rpcgen_py.runtime.xdr.interpreter.codec import encode
 from tests.rpcgen_py.compiler.compiling import load_files
-from tests.rpcgen_py.compiler.semantics.test_lookup import encode_probe
 
 TIRPC = Path("/usr/include/tirpc")
 
@@ -73,4 +74,4 @@ def test_field_argument_and_result_match_c(tmp_path: Path) -> None:
 def test_file_can_define_its_own(line: str) -> None:
     files = {"a.x": f"{line}\ntypedef wrapstring probe;", "b.x": "typedef hyper wrapstring;"}
     unit = load_files(files, ["a.x"])
-    assert (len(encode_probe(unit)), unit.warnings) == (8, ())
+    assert (len(encode(unit, ir.Ref("a", "probe"), 1)), unit.warnings) == (8, ())
