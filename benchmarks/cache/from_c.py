@@ -67,6 +67,7 @@ def _build(directory: Path) -> Path:
     subprocess.run(["rpcgen", "kv.x"], cwd=directory, check=True)
     examples = PROJECT / "examples" / "c"
     compiler = ("gcc", "-O2", "-I.", f"-I{examples}", "-I/usr/include/tirpc")
-    sources = (Path(__file__).parent / "c" / "reader.c", examples / "kv_cache.c", "kv_xdr.c")
+    library = (examples / "kv_cache.c", examples / "kv_connection.c", "kv_xdr.c")
+    sources = (Path(__file__).parent / "c" / "reader.c", *library)
     subprocess.run([*compiler, *sources, "-ltirpc", "-o", "reader"], cwd=directory, check=True)
     return directory / "reader"

@@ -40,7 +40,8 @@ def build_c_reader(directory: Path) -> Path:
     shutil.copy(PROJECT / "interfaces" / "kv.x", directory)
     subprocess.run(["rpcgen", "kv.x"], cwd=directory, check=True)
     gcc = ["gcc", "-O2", "-I.", f"-I{examples}", "-I/usr/include/tirpc"]
-    sources = [str(HERE / "reader.c"), str(examples / "kv_cache.c"), "kv_clnt.c", "kv_xdr.c"]
+    library = [str(examples / "kv_cache.c"), str(examples / "kv_connection.c")]
+    sources = [str(HERE / "reader.c"), *library, "kv_clnt.c", "kv_xdr.c"]
     subprocess.run([*gcc, *sources, "-ltirpc", "-o", "reader"], cwd=directory, check=True)
     return directory / "reader"
 

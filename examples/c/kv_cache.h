@@ -1,7 +1,7 @@
 /*
  * Reads hot keys from the shared memory of a node on this host, and calls a node after a miss.
- * Compile kv_cache.c with the kv_xdr.c from `rpcgen kv.x`, and link with -ltirpc. It needs Linux on
- * x86-64 or ARM64. See docs/store/c-clients.md.
+ * Compile kv_cache.c with kv_connection.c and the kv_xdr.c from `rpcgen kv.x`, and link with -ltirpc.
+ * It needs Linux on x86-64 or ARM64. See docs/store/c-clients.md.
  *
  *     kv_cache *cache = kv_cache_open("host1:9001,host2:9001,host3:9001", NULL);
  *     kv_cache_result result;
@@ -10,7 +10,7 @@
  *     kv_cache_close(cache);
  *
  * Only one thread may use a kv_cache at a time, so open one for each thread. A forked child can keep
- * using its parent's, unless it has closed the inherited file descriptors.
+ * using its parent's. What kv_store.h says about signals and output holds here too.
  */
 #ifndef KV_CACHE_H
 #define KV_CACHE_H

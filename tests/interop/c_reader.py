@@ -44,7 +44,8 @@ def build_driver(parent: Path) -> Path:
     gcc = ["gcc", "-I.", f"-I{HEADERS}", f"-I{PROJECT}/examples/c"]
     # With a position-independent program, older sanitizers crash at random on newer kernels.
     sanitizers = ["-g", "-no-pie", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
-    sources = [f"{SOURCES}/cache_driver.c", "kv_xdr.o", "-pthread", "-ltirpc"]
+    connection = f"{PROJECT}/examples/c/kv_connection.c"
+    sources = [f"{SOURCES}/cache_driver.c", connection, "kv_xdr.o", "-pthread", "-ltirpc"]
     for command in (
         ["rpcgen", "kv.x"],
         [*gcc, "-c", "kv_xdr.c"],
