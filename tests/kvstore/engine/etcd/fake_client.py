@@ -25,6 +25,9 @@ class FakeClient:
         self.open_streams = self.progress_requests = 0
         self.requests: list[pb.WatchCreateRequest] = []
 
+    async def call(self, *_: object) -> pb.RangeResponse:
+        return pb.RangeResponse()
+
     async def stream(
         self,
         _: object,
