@@ -10,10 +10,16 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from kvstore._generated import admin
+from kvstore._generated import admin, kv
 from kvstore.cli.base.data_files import is_export, json_lines
 from kvstore.service.accounts import hash_password
-from tests.kvstore.cli.scripted_server import item, range_result, run_scripted, status_fields
+from tests.kvstore.cli.scripted_server import (
+    commit,
+    item,
+    range_result,
+    run_scripted,
+    status_fields,
+)
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl
 
 POLICY = f"""
@@ -101,6 +107,27 @@ def test_import_stops_at_lower_revision(text: bytes) -> None:
     result, _ = run_scripted(script, "import", "-", stdin=text)
     assert result.returncode == 1
     assert b"would go back from 8 to 7; " in result.stderr
+
+
+def test_import_reads_the_rest_of_a_batch_in_one_call() -> None:
+    items = [item(b"k%d" % number, b"v") for number in range(5)]
+    reads = [kv.kv_operation_result_KV_OPERATION_RANGE(range_result(i)) for i in items[1:]]
+    script = {
+        "RANGE": structs.replace(range_result(items[0]), more=True),
+        "TXN": {
+            "commit": commit(0),
+            "seen_revision": 7,
+            "succeeded": True,
+            "results": tuple(reads),
+        },
+        "STATUS": status_fields(),
+    }
+    records = [{"key": key_item.key.decode(), "value": "v"} for key_item in items]
+    lines = {"format": "kvctl export v1"}, *records, {"count": len(records)}
+    text = "".join(json.dumps(line) + "\n" for line in lines).encode()
+    result, calls = run_scripted(script, "import", "-", stdin=text)
+    assert result.returncode == 0, result.stderr
+    assert (len(calls["TXN"]), calls.get("GET")) == (1, None)
 
 
 def test_export_of_old_revision_names_the_newest() -> None:
