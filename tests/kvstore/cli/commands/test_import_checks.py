@@ -6,6 +6,7 @@ import json
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec import structs
@@ -109,25 +110,24 @@ def test_import_stops_at_lower_revision(text: bytes) -> None:
     assert b"would go back from 8 to 7; " in result.stderr
 
 
-def test_import_reads_the_rest_of_a_batch_in_one_call() -> None:
-    items = [item(b"k%d" % number, b"v") for number in range(5)]
-    reads = [kv.kv_operation_result_KV_OPERATION_RANGE(range_result(i)) for i in items[1:]]
-    script = {
-        "RANGE": structs.replace(range_result(items[0]), more=True),
-        "TXN": {
-            "commit": commit(0),
-            "seen_revision": 7,
-            "succeeded": True,
-            "results": tuple(reads),
-        },
-        "STATUS": status_fields(),
-    }
-    records = [{"key": key_item.key.decode(), "value": "v"} for key_item in items]
+@pytest.mark.parametrize(("size", "key_counts"), [(1, [4]), (600_000, [2, 2])])
+def test_import_reads_the_rest_of_a_batch_together(size: int, key_counts: list[int]) -> None:
+    """The first page ends after one key, whose value tells how many fit into a call."""
+
+    def read(arg: kv.kv_txn_args) -> dict[str, object]:
+        operations: Any = arg.txn.success
+        pages = (range_result(item(op.range.keys.key, b"v")) for op in operations)
+        results = tuple(map(kv.kv_operation_result_KV_OPERATION_RANGE, pages))
+        return {"commit": commit(0), "seen_revision": 7, "succeeded": True, "results": results}
+
+    page = structs.replace(range_result(item(b"k0", b"v" * size)), more=True)
+    records = [{"key": f"k{number}", "value": "v"} for number in range(5)]
     lines = {"format": "kvctl export v1"}, *records, {"count": len(records)}
     text = "".join(json.dumps(line) + "\n" for line in lines).encode()
-    result, calls = run_scripted(script, "import", "-", stdin=text)
+    script = {"RANGE": page, "TXN": read, "STATUS": status_fields()}
+    result, calls = run_scripted(script, "import", "-", "--dry-run", stdin=text)
     assert result.returncode == 0, result.stderr
-    assert (len(calls["TXN"]), calls.get("GET")) == (1, None)
+    assert [len(call.txn.success) for call in calls["TXN"]] == key_counts
 
 
 def test_export_of_old_revision_names_the_newest() -> None:
