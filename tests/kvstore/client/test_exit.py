@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 import kvstore
 from tests.kvstore.client.fake_cluster import Cluster
-from tests.kvstore.cluster import python
+from tests.kvstore.cluster import python, started
+from tests.support.environment.network_namespaces import first_line
 
 # With this timeout, a program that waits for a thread in vain fails the test.
 CONNECT = "import sys, time, kvstore\nstore = kvstore.connect(sys.argv[1], timeout=3000)\n"
@@ -72,6 +76,40 @@ def test_finalizer_writes(cluster: Cluster, call: str, keys: list[bytes]) -> Non
         store.put("a", "v")
         assert python(CONNECT + FINALIZER.format(call=call), cluster.servers).stdout == ""
         assert [item.key for item in store.range(prefix="")] == keys
+
+
+def test_finalizer_keeps_the_idle_connections(cluster: Cluster) -> None:
+    """A new connection with TLS would need an import."""
+    setup = "store.put('k', 'v')\nkvstore.client.drivers.sync_driver.connect = None\n"
+    program = CONNECT + setup + FINALIZER.format(call="print(store.get('k').text)")
+    assert python(program, cluster.nodes[0].address).stdout == "v\n"
+
+
+ASYNC_GENERATOR = """
+import asyncio, sys, kvstore
+
+async def rows(store):
+    async with store.lock("job", ttl=3000):
+        yield
+
+async def main():
+    global generator
+    generator = rows(kvstore.connect_async(sys.argv[1], timeout=60))
+    await anext(generator)
+    print("locked", flush=True)
+    input()
+
+asyncio.run(main())
+"""
+
+
+def test_event_loop_ends_while_a_lock_cannot_be_released(cluster: Cluster) -> None:
+    words = sys.executable, "-c", ASYNC_GENERATOR, cluster.servers
+    with started(*words, stdin=subprocess.PIPE) as process:
+        assert first_line(process.stdout) == "locked"
+        for node in cluster.nodes:
+            node.faults += ["denied"] * 10_000
+        assert "Task was destroyed" not in process.communicate("\n", timeout=60)[1]
 
 
 FROZEN_THREAD = """

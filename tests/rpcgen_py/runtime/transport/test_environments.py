@@ -94,6 +94,24 @@ def test_server_and_clients_under_gevent(transport: str) -> None:
     assert run(UNDER_GEVENT, f"{transport}://127.0.0.1:0") == "done\n"
 
 
+PATCHED_AFTER_IMPORT = """
+from rpcgen_py.lowlevel import daemon_thread, join_daemon
+from gevent import monkey, sleep
+
+monkey.patch_all()
+thread = daemon_thread(lambda: sleep(0.01), "test")
+thread.start()
+join_daemon(thread, 3000)
+print(thread.is_alive())
+"""
+
+
+@needs("gevent")
+def test_thread_ends_if_gevent_patches_after_the_import() -> None:
+    """That is the order under `gunicorn --preload`. gevent replaces the class `Thread`."""
+    assert run(PATCHED_AFTER_IMPORT) == "False\n"
+
+
 @needs("eventlet")
 def test_eventlet_is_rejected() -> None:
     assert run(UNDER_EVENTLET).count("does not work after eventlet.monkey_patch(): use gevent") == 2
