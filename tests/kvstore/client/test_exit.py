@@ -78,6 +78,14 @@ def test_finalizer_writes(cluster: Cluster, call: str, keys: list[bytes]) -> Non
         assert [item.key for item in store.range(prefix="")] == keys
 
 
+def test_release_fails_over(cluster: Cluster) -> None:
+    cluster.stop(cluster.nodes[2])
+    program = CONNECT + GENERATOR.format(block=BLOCKS["lock"]) + ENDINGS["left open"]
+    assert python(program, f"{cluster.nodes[2].address},{cluster.nodes[0].address}").stderr == ""
+    with kvstore.connect(cluster.servers, timeout=60) as store:
+        assert list(store.leases()) == []
+
+
 def test_finalizer_keeps_the_idle_connections(cluster: Cluster) -> None:
     """A new connection with TLS would need an import."""
     setup = "store.put('k', 'v')\nkvstore.client.drivers.sync_driver.connect = None\n"
