@@ -159,7 +159,7 @@ def test_invalid_servers(driver: Path, servers: str) -> None:
 
 
 def test_valid_servers(driver: Path) -> None:
-    servers = "h,h:65535,[::1],[::1]:1,tcp://h:1,unix:///s," + "/" * 107 + ",h" * 57 + ","
+    servers = "h, h:65535,[::1],[::1]:1,tcp://h:1,unix:///s," + "/" * 107 + ",h" * 57 + ","
     assert run(driver, servers, "0", input="").returncode == 0
 
 
