@@ -127,6 +127,8 @@ def run_cluster_start(options: argparse.Namespace) -> ExitCode:
         return print_failure(f"at most {cluster.MAX_NODES} nodes", ExitCode.USAGE)
     if options.port is not None and options.port + (options.nodes or 3) > 1 << 16:
         return print_failure("ports end at 65535", ExitCode.USAGE)
+    if options.port is not None and options.replace is not None:
+        return print_failure("--replace keeps the ports; omit --port", ExitCode.USAGE)
     kvd_options = []
     if options.cache_slot_size is not None:
         kvd_options.append(f"--cache-slot-size={options.cache_slot_size}")
