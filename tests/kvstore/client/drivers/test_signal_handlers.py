@@ -135,7 +135,6 @@ def test_nested_lease_is_revoked(cluster: Cluster) -> None:
 @pytest.mark.parametrize("is_first", [True, False], ids=["first call", "later call"])
 def test_local_cache_returns_right_values(cluster: Cluster, is_first: bool, closes: bool) -> None:
     def get(store: kvstore.Store, key: bytes = b"outer") -> None:
-        shared_keys.put(key, key)  # so that the reader's copy is out of date
         item = store.get(key)
         assert item is not None
         assert item.value == key
@@ -147,6 +146,9 @@ def test_local_cache_returns_right_values(cluster: Cluster, is_first: bool, clos
             get(store, b"nested")
 
     def get_unless_closed(store: kvstore.Store) -> None:
+        # Outdate the reader's copies. The handler cannot do that, as the writer is not reentrant.
+        for key in (b"nested", b"outer"):
+            shared_keys.put(key, key)
         with suppress(StoreClosedError):
             get(store)
 
