@@ -108,7 +108,7 @@ print(thread.is_alive())
 
 @needs("gevent")
 def test_thread_ends_if_gevent_patches_after_the_import() -> None:
-    """That is the order under `gunicorn --preload`. gevent replaces the class `Thread`."""
+    """Under `gunicorn --preload`, gevent replaces `Thread` after this package was imported."""
     assert run(PATCHED_AFTER_IMPORT) == "False\n"
 
 
