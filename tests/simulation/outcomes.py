@@ -10,16 +10,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
 from kvstore.engine.cluster.replica.proposals import ProposedChange
 from kvstore.engine.results import Commit
 from kvstore.mvcc.command_results import ErrorResult, RequestError
+from tests.kvstore.mvcc.reference_state_machine import outcome_of
 
 if TYPE_CHECKING:
     from tests.simulation.checker import Checker
     from tests.simulation.nodes import NodeMember
     from tests.simulation.store import Nodes
+
+_SESSION_ERRORS = (kv.KV_SESSION_UNKNOWN, kv.KV_OUTCOME_FORGOTTEN, kv.KV_BUSY)
 
 
 class Position(NamedTuple):
@@ -42,14 +44,6 @@ class OutcomeChecker:
         self._rejected: dict[int, bytes] = {}
         # The index of a membership change → the number of nodes that are a quorum after it
         self._quorums = {0: world.scenario.nodes // 2 + 1}
-        # Session → the index at which it was opened. The most recently used session is the last.
-        self._sessions: dict[int, int] = {}
-        # The highest index at which an evicted session was opened.
-        self._newest_evicted = 0
-        # The indices of the entries whose session had been evicted, or may have been.
-        self._without_session: set[int] = set()
-        # (session, sequence number) → the index of the first entry for that change.
-        self._index_by_change: dict[tuple[int, int], int] = {}
 
     # ------------------------------------------------------------------ the logs
 
@@ -64,24 +58,6 @@ class OutcomeChecker:
         """Record the members after a committed membership change."""
         self._quorums[index] = len(members.voters) // 2 + 1
 
-    def on_committed(self, origin: commands.command_origin, index: int) -> None:
-        """Record a change in a session. Evict sessions by the rules of the state machines."""
-        change_id, sessions = (origin.session, origin.sequence), self._sessions
-        self._counts["duplicate changes"] += change_id in self._index_by_change
-        self._index_by_change.setdefault(change_id, index)
-        opened = sessions.pop(origin.session, 0)
-        if opened or self._newest_evicted < origin.session_opened < index:
-            sessions[origin.session] = opened or origin.session_opened
-        else:
-            self._without_session.add(index)
-        if len(sessions) > self._world.scenario.max_sessions:
-            self._newest_evicted = max(self._newest_evicted, sessions.pop(next(iter(sessions))))
-            self._counts["sessions forgotten"] += 1
-
-    def has_session(self, session: int) -> bool:
-        """Return True if the state machines must still know a session."""
-        return session in self._sessions
-
     # ------------------------------------------------------------------ responses
 
     def check_response(
@@ -95,14 +71,16 @@ class OutcomeChecker:
                 self._rejected[id(change.data)] = change.data
                 if position is not None:
                     self.check_never_committed(member, position)
-        elif not isinstance(result.result, ErrorResult):
-            origin = change.command.origin
-            if position is None:  # the node has answered a retry with the stored result
-                index = self._index_by_change[origin.session, origin.sequence]
-            else:
-                index = position.log_index
-            if index in self._without_session:
-                self._world.report_violation(f"the forgotten session of {origin} starts again")
+            return
+        model, origin, outcome = self._world.model, change.command.origin, outcome_of(result.result)
+        if position is not None:
+            index = position.log_index
+        elif outcome in _SESSION_ERRORS:
+            return
+        else:  # the node has answered a retry with the stored result
+            index = model.index_by_change[origin.session, origin.sequence]
+        model.expect(member, "results", outcome, model.results.get(index))
+        if not isinstance(result.result, ErrorResult):
             self._check_copies(member, index, result.durable_nodes)
 
     def check_never_committed(self, member: NodeMember, position: Position) -> None:
