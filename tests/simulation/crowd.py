@@ -16,8 +16,8 @@ from unittest.mock import patch
 from kvstore._generated import kv
 from kvstore.engine.cluster.replica.compaction import Compactor
 from kvstore.engine.cluster.replica.maintenance import STALL_NS
-from kvstore.mvcc.keyspace import bounds, covers
 from tests.kvstore import changes as make
+from tests.kvstore.mvcc.reference_store import matches
 from tests.simulation.nodes import NodeMember
 from tests.simulation.scenario import CrowdScenario
 from tests.simulation.store import Nodes
@@ -182,15 +182,12 @@ class Crowd(Nodes):
         self._check_crowd()
 
     def _check_crowd(self) -> None:
-        store = self.leader().replica.state_machine.store
-        revisions = store.space(b"").history.between(1, store.revision)
-        changes = [item for _, items in revisions for item in items]
+        changes = [event.item for event in self.model.reference.events_since(b"", (), 1, flags=0)]
         changed_keys = {item.key for item in changes}
 
         @cache
         def changes_in(ranges: tuple[kv.kv_key_range, ...]) -> list[kv.kv_item]:
-            spans = [bounds(keys) for keys in ranges]
-            keys = {key for key in changed_keys for span in spans if covers(span, key)}
+            keys = {key for key in changed_keys for span in ranges if matches(span, key)}
             return [item for item in changes if item.key in keys]
 
         for watcher in self._crowd:

@@ -14,14 +14,12 @@ from kvstore._generated import kv, raft
 from kvstore.engine.cluster.replica.proposals import ProposedChange
 from kvstore.engine.results import Commit
 from kvstore.mvcc.command_results import ErrorResult, RequestError
-from tests.kvstore.mvcc.reference_state_machine import outcome_of
+from tests.kvstore.mvcc.reference_store import outcome_of
 
 if TYPE_CHECKING:
     from tests.simulation.checker import Checker
     from tests.simulation.nodes import NodeMember
     from tests.simulation.store import Nodes
-
-_SESSION_ERRORS = (kv.KV_SESSION_UNKNOWN, kv.KV_OUTCOME_FORGOTTEN, kv.KV_BUSY)
 
 
 class Position(NamedTuple):
@@ -61,9 +59,12 @@ class OutcomeChecker:
     # ------------------------------------------------------------------ responses
 
     def check_response(
-        self, member: NodeMember, change: ProposedChange, result: Commit | RequestError
+        self, member: NodeMember, change: ProposedChange, result: Commit | RequestError, since: int
     ) -> None:
-        """Check the response to a write, at the moment at which the node sends it."""
+        """Check the response to a write, at the moment at which the node sends it.
+
+        `since` is the node's applied index when the write arrived.
+        """
         _, position = self._entries.get(id(change.data), (b"", None))
         if not isinstance(result, Commit):
             if result.executed == kv.KV_EXECUTED_NO:
@@ -73,13 +74,16 @@ class OutcomeChecker:
                     self.check_never_committed(member, position)
             return
         model, origin, outcome = self._world.model, change.command.origin, outcome_of(result.result)
-        if position is not None:
-            index = position.log_index
-        elif outcome in _SESSION_ERRORS:
-            return
-        else:  # the node has answered a retry with the stored result
-            index = model.index_by_change[origin.session, origin.sequence]
-        model.expect(member, "results", outcome, model.results.get(index))
+        if position is None:  # the node has answered from the session, as it was at some time
+            known = [
+                model.sessions_at(index).start_change(origin, index + 1)
+                for index in range(since, member.replica.state_machine.applied_index + 1)
+            ]
+            expected = outcome if outcome in known else known[-1]
+            index = model.index_by_change.get((origin.session, origin.sequence), 0)
+        else:
+            expected, index = model.results.get(position.log_index), position.log_index
+        model.expect(member, "results", outcome, expected)
         if not isinstance(result.result, ErrorResult):
             self._check_copies(member, index, result.durable_nodes)
 
