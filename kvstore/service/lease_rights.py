@@ -6,6 +6,8 @@ applied. So the command carries the caller's rights, and the state machine check
 
     caller ──► rule set ──(forwarded call)──► command_rights ──(log)──► `mvcc.leases.allows_all`
 
+The command carries them only if the call needs `Operation.LEASE`, because rights can be large.
+
 A rule set names the rules that apply to a caller, with one bit for each rule of the policy. Unlike
 the rights, it always fits into the header of a call.
 """

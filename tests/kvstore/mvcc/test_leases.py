@@ -7,8 +7,9 @@ import pytest
 from kvstore._generated import command as commands
 from kvstore._generated import kv
 from kvstore.mvcc import leases
-from kvstore.mvcc.command_results import CLOCK_STEP_MAX_MS, ErrorResult
+from kvstore.mvcc.command_results import CLOCK_STEP_MAX_MS, ErrorResult, PutDone
 from kvstore.mvcc.state_machine import StateMachine
+from kvstore.mvcc.store import Store, WriteBatch
 from tests.kvstore.changes import (
     Change,
     advance_lease_clock,
@@ -108,6 +109,32 @@ def is_denied(state_machine: StateMachine, change: Change, *rules: commands.comm
 def test_lease_with_foreign_keys_is_denied(state_machine: StateMachine, change: Change) -> None:
     assert is_denied(state_machine, change, rule(b"a", b"b"))
     assert not is_denied(state_machine, change, rule(b"a", b"c"))
+
+
+def test_inherited_lease_with_foreign_keys_is_denied(
+    state_machine: StateMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A new kind of command may attach a key to a lease that it does not name."""
+
+    def copy_key(_store: Store, _change: Change, batch: WriteBatch) -> PutDone:
+        source = batch.space.newest(b"b")
+        assert source is not None
+        batch.put(put_op(b"a", source.value, lease=source.lease))
+        return PutDone(batch.revision, None)
+
+    monkeypatch.setattr(Store, "_write", copy_key)
+    assert is_denied(state_machine, txn(), rule(b"a", b"c", b""))  # lacks the namespace "team"
+    assert state_machine.get(b"", b"a", 0) is None
+    assert state_machine.store.leases.count(1) == 2
+    assert not is_denied(state_machine, txn(), rule(b"a", b"c"))
+    assert state_machine.store.leases.count(1) == 3
+
+
+@pytest.mark.parametrize("change", [put(b"b", flags=kv.KV_KEEP_LEASE), put(b"b")])
+def test_keeping_or_leaving_a_lease_needs_no_rights(
+    state_machine: StateMachine, change: Change
+) -> None:
+    assert not is_denied(state_machine, change)
 
 
 @pytest.mark.parametrize(
