@@ -174,7 +174,7 @@ class Peers:
         for node_id, member in self._members.items():
             member.send_keepalive()
             problem = member.problem
-            if self.is_running(node_id):
+            if self.is_partitioned(node_id):
                 problem = f"cannot be reached ({self.problem(node_id)})"
             self._connection_log.update(node_id, problem, self._clock())
         self._timer = asyncio.get_running_loop().call_later(self._keepalive, self._send_keepalives)
@@ -310,7 +310,7 @@ class Peers:
         if member is None:
             return "it is not a member"
         channel = member.raft_channel
-        if channel.is_rejected or not self.is_running(node_id):
+        if channel.is_rejected or not self.is_partitioned(node_id):
             return channel.problem
         if channel.connection is None:
             return f"{channel.problem}; check its --advertise, and the network path to it"
@@ -319,7 +319,7 @@ class Peers:
             "node's --advertise, and the network path to it"
         )
 
-    def is_running(self, node_id: int) -> bool:
+    def is_partitioned(self, node_id: int) -> bool:
         """Return True if `node_id` is known to run although its link does not work.
 
         Either one of the two nodes rejects the other, or only one of them can call the other.

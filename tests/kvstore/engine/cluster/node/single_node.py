@@ -46,7 +46,7 @@ class NoPeers:
     def problem(self, node_id: int) -> str:
         return ""
 
-    def is_running(self, node_id: int) -> bool:
+    def is_partitioned(self, node_id: int) -> bool:
         return False
 
 

@@ -71,7 +71,7 @@ async def test_member_that_cannot_be_answered_is_not_active(members: MemberPair)
         # Each of the two knows that the other is running, and which direction fails.
         await wait_until(lambda: "a firewall; check its --adv" in second.connections.problem(1))
         await wait_until(lambda: "does not connect to this node" in first.connections.problem(2))
-        assert second.connections.is_running(1)
+        assert second.connections.is_partitioned(1)
     await wait_until(lambda: second.connections.last_active(1) > disconnected_at)
 
 
@@ -79,7 +79,7 @@ async def test_stopped_member_does_not_count_as_running(members: MemberPair) -> 
     first, second = members
     await second.close()
     await wait_until(lambda: not first.is_connected_to(2))
-    await wait_until(lambda: not first.connections.is_running(2))
+    await wait_until(lambda: not first.connections.is_partitioned(2))
     assert "--advertise" not in first.connections.problem(2)
 
 
@@ -326,7 +326,7 @@ async def test_member_without_cluster_is_starting(members: MemberPair, third: Pe
     first, _ = members
     first.members[3] = third.rules.local_info
     first.connections.update()
-    await wait_until(lambda: first.connections.is_running(3))
+    await wait_until(lambda: first.connections.is_partitioned(3))
     assert first.connections.problem(3) == "it is still starting"
 
 

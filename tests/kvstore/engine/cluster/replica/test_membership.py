@@ -41,7 +41,7 @@ def view(node: int, state: str) -> MemberView:
         reachable=state in "VLsd",
         match_index=match_index,
         problem="refused" if state in "ldr" else "",
-        is_running=state == "r",
+        is_partitioned=state == "r",
     )
 
 
