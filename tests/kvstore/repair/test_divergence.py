@@ -10,9 +10,9 @@ import pytest
 from kvstore._generated import raft
 from kvstore._generated.command import command as log_command
 from kvstore.cli.main import PROGRAM
-from kvstore.mvcc.history import pack_timestamp
 from kvstore.mvcc.log_commands import replace_policy
 from kvstore.mvcc.state_machine import StateMachine
+from kvstore.mvcc.terms import pack_timestamp
 from kvstore.repair.saved_snapshot import save
 from tests.kvstore.changes import Change, as_command, compact, delete, grant, prefix, put
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl

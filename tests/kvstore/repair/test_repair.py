@@ -14,8 +14,8 @@ import pytest
 import kvstore
 from kvstore._generated import raft
 from kvstore.cli.base.exit_codes import ExitCode
-from kvstore.mvcc.history import pack_timestamp
 from kvstore.mvcc.state_machine import StateMachine
+from kvstore.mvcc.terms import pack_timestamp
 from kvstore.repair.restore import (
     LOG_DIRECTORY,
     SNAPSHOT_DIRECTORY,

@@ -26,8 +26,8 @@ import hmac
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import raft
-from kvstore.mvcc.history import TermHistory
 from kvstore.mvcc.state_machine import StateMachine
+from kvstore.mvcc.terms import TermHistory
 from kvstore.storage.directory import NO_DIRECTORY_ID
 
 if TYPE_CHECKING:

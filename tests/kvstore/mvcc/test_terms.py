@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvstore._generated import raft
-from kvstore.mvcc.history import TermHistory, pack_timestamp
 from kvstore.mvcc.state_machine import StateMachine
+from kvstore.mvcc.terms import TermHistory, pack_timestamp
 
 pytestmark = pytest.mark.core
 
