@@ -30,7 +30,7 @@ _FEW_KEYS: Final = 8
 """The number of keys that the range scheduler charges for a transaction without ranges."""
 
 
-class Reader:
+class ReadPathMixin:
     """The reads of `Engine`, as the base class of `Node`. Deadlines are on the loop's clock."""
 
     def __init__(
@@ -169,7 +169,7 @@ class Reader:
             self.large_replies.add(call.peer, len(item.value), partial(complete, has_waited=True))
 
     @property
-    def shared_reads(self) -> Reader:
+    def shared_reads(self) -> ReadPathMixin:
         """This object itself, which implements `ReadIndexBatch`."""
         return self
 
