@@ -8,8 +8,8 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NoReturn, Self
 
+from kvstore.cli import DEFAULT_SERVER
 from kvstore.cli.base.exit_codes import ExitCode, convert_os_errors
-from kvstore.cli.quick_get import DEFAULT_SERVER
 from kvstore.errors import InvalidRequestError
 from rpcgen_py.cmdline import (
     OneLineErrorParser,

@@ -6,7 +6,7 @@ import sys
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.cli.quick_get import escape
+from kvstore.cli import escape
 from kvstore.errors import InvalidRequestError
 from kvstore.json_fields import as_json
 from rpcgen_py.cmdline import cell, progress, table

@@ -9,6 +9,7 @@ from shlex import quote
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from kvstore.cli import DEFAULT_SERVER
 from kvstore.cli.base.arguments import (
     EnvironmentDefault,
     add_consistency_option,
@@ -40,7 +41,6 @@ from kvstore.cli.base.output import (
     write_json_list,
     write_table,
 )
-from kvstore.cli.quick_get import DEFAULT_SERVER
 from kvstore.client.base.validation import ANYTHING
 from kvstore.errors import (
     CompactedError,
