@@ -24,6 +24,8 @@ from tests.kvstore.mvcc.reference_state_machine import (
     ReferenceStateMachine,
 )
 from tests.kvstore.mvcc.reference_store import Outcome, outcome_of
+from tests.simulation.scenario import SAFE_CLOCK_DRIFT
+from tests.simulation.world import MS
 
 if TYPE_CHECKING:
     from tests.simulation.nodes import NodeMember
@@ -95,6 +97,7 @@ class Model:
         # By index. The log begins with an entry for each initial member.
         self.summaries = [self._summarize(term=1)] * (scenario.nodes + 1)
         self._sessions = [self.reference.sessions.copy()] * (scenario.nodes + 1)
+        self._commit_times = [0] * (scenario.nodes + 1)
         # Node → its commit index and applied index when its cache was last checked
         self._checked: dict[int, tuple[int, int]] = {}
 
@@ -108,7 +111,9 @@ class Model:
                 self._change_members(raft.conf_change.from_xdr(entry.data))
             elif entry.command_version:
                 self._apply(commands.command.from_xdr(entry.data), entry.index)
+                self._world.lease_times.on_applied(entry, self.summaries[-1].leases)
             self.summaries.append(self._summarize(entry.term))
+            self._commit_times.append(self._world.events.now)
             self._sessions.append(self.reference.sessions.copy())
 
     def _apply(self, command: commands.command, index: int) -> None:
@@ -209,6 +214,15 @@ class Model:
                 {n: (result.checksum, result.outcome) for n, result in session.results.items()},
             )
 
+    def check_age(self, member: NodeMember, age: int) -> None:
+        """Check that a node has applied all that was committed `age` ago, by its own clock."""
+        world, index = self._world, member.replica.state_machine.applied_index + 1
+        drift = world.scenario.clock_drift
+        if index < len(self._commit_times) and drift <= SAFE_CLOCK_DRIFT:
+            true_age = world.events.now - self._commit_times[index]
+            if true_age > age / (1 - drift) + MS:
+                world.report_violation(f"{member.id} reported an age of {age} ns, not {true_age}")
+
     def check_cache(self, member: NodeMember) -> None:
         """Check that local readers find only the items of the newest entry known to be committed.
 
@@ -222,6 +236,10 @@ class Model:
         self.catch_up(member.core)
         state, hints = self.states[self.summaries[committed].revision], segment.memory.stats[:]
         reader = SegmentReader(segment.memory, segment.header, clock=lambda: 0, seed=2)
+        if reader.applied_revision() > member.replica.state_machine.revision:
+            self._world.report_violation(f"{member.id} has published a revision too early")
+        if (age := member.reader().age()) is not None:
+            self.check_age(member, age)
         for namespace, key in member.keys_read:
             cache_key = bytes([len(namespace)]) + namespace + key
             if hit := reader.read_serializable(cache_key):

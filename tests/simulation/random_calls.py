@@ -66,6 +66,8 @@ class RandomCalls:
         writers = world.scenario.random_writers
         for step in [self._write, self._watch] * writers + [self._read, self._watch] * 2:
             world.run_activity(self._repeat(step))
+        if writers:
+            world.guarantees.on_progress = self._read_at_once
 
     def _repeat(self, step: Callable[[], Activity]) -> Activity:
         while not self._world.is_stopping:
@@ -92,7 +94,9 @@ class RandomCalls:
         return self._rng.choice((0, max(self._model.reference.store.revision - age, 1)))
 
     def _lease(self) -> int:
-        return self._rng.choice(self._leases[-3:])  # the older ones expire
+        """Return a recent lease. It usually exists."""
+        existing = [lease for lease in self._leases if lease in self._model.reference.leases]
+        return self._rng.choice(((self._rng.random() < 0.8 and existing) or self._leases)[-3:])
 
     def _span(self) -> kv.kv_key_range:
         key, end = self._rng.choices(self._keys, k=2)
@@ -205,8 +209,11 @@ class RandomCalls:
                 lease_rights=self._lease_rights(),
             )  # fmt: skip
             sent.append(command)
-            if (yield from self._send(command)) in (None, kv.KV_SESSION_UNKNOWN):
+            outcome = yield from self._send(command)
+            if outcome in (None, kv.KV_SESSION_UNKNOWN):
                 return
+            if outcome == kv.KV_BUSY:  # the session may be full
+                unconfirmed = rng.choice((0, unconfirmed))
             if rng.random() < 0.1:  # a late duplicate, or a forked client that reuses its number
                 old = rng.choice(sent[-6:])
                 checksum = rng.choice((old.origin.checksum, 1))
@@ -262,6 +269,17 @@ class RandomCalls:
             if not page.next.revision:
                 return
             op = replace(op, page=page.next)
+
+    def _read_at_once(self, node: NodeMember) -> None:
+        """Sometimes read before a node has applied all of a new commit, which takes no time."""
+        rng, namespace = self._rng, self._rng.choice(self._namespaces)
+
+        def read(_: object) -> None:
+            node.get(rng.choice(self._keys), namespace)
+
+        for _ in range(rng.choice((1, 3)) if rng.random() < 0.1 else 0):
+            consistency = rng.choice((kv.KV_LINEARIZABLE, kv.KV_LEASE, kv.KV_SERIALIZABLE))
+            node.later(0, node.read, consistency, 0, _TIMEOUT, read, lambda _: None)
 
     def _read_leases(self, node: NodeMember, namespace: bytes) -> None:
         """List the leases after a random one, and read that one with its keys."""

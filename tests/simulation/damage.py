@@ -1,0 +1,72 @@
+"""Damage to a node's files, which the node must notice unless it has lost nothing.
+
+The damage is done to a copy of the disk, because a node that refuses to start would need an
+operator, and the run could not go on.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+from kvstore.engine.cluster.node.recovery import Recovered
+from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError
+from kvstore.mvcc.state_machine import StateMachine
+from kvstore.storage.errors import StorageError
+from tests.kvstore.storage.faulty_disk import SECTOR, FaultyDisk
+from tests.simulation.world import World
+
+
+def check_damage_is_noticed(
+    world: World, disk: FaultyDisk, intact: Recovered, recover: Callable[[FaultyDisk], Recovered]
+) -> None:
+    """Damage a copy of the disk from which a node has just recovered `intact`, and start on it."""
+    disk = disk.copy()
+    disk.capacity = None
+    disk.kill()
+    damage = _damage_one_file(world.rng, disk)
+    try:
+        damaged = recover(disk)
+    except (StorageError, NodeUnavailableError):
+        world.counts["damaged files noticed"] += 1
+        return
+    world.counts["damaged files that were not needed"] += 1
+    base = max(intact.raft_log.base, damaged.raft_log.base)
+    if _stored_data(damaged, base) != _stored_data(intact, base):
+        world.report_violation(f"a node has silently lost data, because {damage}")
+
+
+def _damage_one_file(rng: random.Random, disk: FaultyDisk) -> str:
+    """Change a bit, zero a sector, truncate a file or remove it. Return what was done."""
+    files = {path: data for path, data in sorted(disk.files().items()) if any(data)}
+    # Most of a segment may be unused.
+    sizes = [len(data.rstrip(b"\0")) for data in files.values()]
+    ((path, size),) = rng.choices(list(zip(files, sizes, strict=True)), sizes)
+    data, offset = bytearray(files[path]), rng.randrange(size)
+    kind = rng.choice(("changed", "changed", "zeroed", "truncated", "removed"))
+    if kind == "removed":
+        disk.forget(path)
+        return f"{path} was removed"
+    if kind == "changed":
+        data[offset] ^= 1 << rng.randrange(8)
+    elif kind == "zeroed":
+        sector = slice(offset - offset % SECTOR, offset - offset % SECTOR + SECTOR)
+        data[sector] = bytes(len(data[sector]))
+    else:
+        del data[offset:]
+    disk.put(path, bytes(data))
+    return f"{path} was {kind} at offset {offset} of {size}"
+
+
+def _stored_data(recovered: Recovered, base: int) -> object:
+    log, state = recovered.raft_log, recovered.wal.hard_state
+    entries = list(log.between(base, log.last_index))
+    return state.term, state.vote, log.last_index, entries, content_of(recovered.state_machine)
+
+
+def content_of(state_machine: StateMachine) -> bytes:
+    """Return the snapshot of a state."""
+    pin = state_machine.pin()
+    content = b"".join(pin.pieces())
+    pin.release()
+    return content
