@@ -7,6 +7,7 @@ log with the generated codec, and shares no other logic with the product.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -48,14 +49,16 @@ class Summary(NamedTuple):
     members: dict[int, raft.member_info]
     alarms: dict[tuple[int, int], str]
     leases: dict[int, ReferenceLease]
+    keys_by_lease: dict[int, int]
     policy: kv.kv_item | None
     forgotten_sessions: int
-    sessions: list[tuple[int, int, int, int, int, set[int]]]
-    """Each session's id, the fields of its `ReferenceSession`, and its sequence numbers."""
+    sessions: list[tuple[int, int, int, int, int, int, set[int]]]
+    """For each session: its id, the fields of `ReferenceSession`, and its sequence numbers."""
 
 
 def _summary_of(member: NodeMember) -> Summary:
     state_machine = member.replica.state_machine
+    leases = state_machine.store.leases
     sessions = state_machine._sessions  # noqa: SLF001 (a snapshot would disturb the node)
     return Summary(
         state_machine.applied_term,
@@ -69,12 +72,21 @@ def _summary_of(member: NodeMember) -> Summary:
         {(alarm.node_id, alarm.kind): alarm.message for alarm in state_machine.alarms},
         {
             lease.id: ReferenceLease(lease.ttl_ms, lease.renewed_ms, lease.renewal)
-            for lease in state_machine.store.leases.all()
+            for lease in leases.all()
         },
+        {lease.id: leases.count(lease.id) for lease in leases.all()},
         member.policy,
         sessions.forgotten_up_to,
         [
-            (s.id, s.opened, s.caller, s.idle_since, s.lowest_unanswered, set(s.results))
+            (
+                s.id,
+                s.opened,
+                s.caller,
+                s.idle_since,
+                s.lowest_unanswered,
+                s.result_bytes,
+                {*s.results},
+            )
             for s in sessions._sessions.values()  # noqa: SLF001
         ],
     )
@@ -145,6 +157,7 @@ class Model:
 
     def _summarize(self, term: int) -> Summary:
         reference, state = self.reference, self.states[-1]
+        key_counts = Counter([item.lease for item in state.values() if item.lease])
         return Summary(
             term,
             reference.store.revision,
@@ -156,10 +169,19 @@ class Model:
             dict(self._members),
             dict(reference.alarms),
             dict(reference.leases),
+            {lease: key_counts[lease] for lease in reference.leases},
             state.get((CLUSTER, POLICY)),
             reference.sessions.forgotten,
             [
-                (number, s.opened, s.caller, s.idle_since, s.lowest_unanswered, set(s.results))
+                (
+                    number,
+                    s.opened,
+                    s.caller,
+                    s.idle_since,
+                    s.lowest_unanswered,
+                    s.size,
+                    {*s.results},
+                )
                 for number, s in reference.sessions.by_id.items()
             ],
         )

@@ -49,7 +49,7 @@ class RandomCalls:
         self._world, self._rng, self._model = world, world.rng, world.model
         rng = world.rng
         self._keys = rng.sample(_KEYS, rng.randint(2, len(_KEYS)))
-        self._namespaces = rng.choice(([b""], [b"", b"x"], [b"", b"x", b"y"]))
+        self._namespaces = [b"", b"x", b"y"][: rng.choice((1, 2, 2, 3))]
         self._leases = [1]
         kinds: dict[Callable[[], make.Change], float] = {
             lambda: commands.command_change_COMMAND_PUT(self._put()): 6,
@@ -210,7 +210,7 @@ class RandomCalls:
             )  # fmt: skip
             sent.append(command)
             outcome = yield from self._send(command)
-            if outcome in (None, kv.KV_SESSION_UNKNOWN):
+            if outcome in (None, kv.KV_SESSION_UNKNOWN) or rng.random() < 0.03:
                 return
             if outcome == kv.KV_BUSY:  # the session may be full
                 unconfirmed = rng.choice((0, unconfirmed))
@@ -246,7 +246,8 @@ class RandomCalls:
             op = replace(op, keys=make.EVERYTHING, limit=20)
         while (node := self._world.any_node()).up and not node.paused:
             state_machine = node.replica.state_machine
-            node.get(rng.choice(self._keys), namespace)
+            for key in rng.choices(self._keys, k=4):  # often enough to make them hot
+                node.get(key, namespace)
             self._read_leases(node, namespace)
             self._read_namespaces(node)
             revision = op.page.revision or op.revision or state_machine.revision
