@@ -1,170 +1,267 @@
-"""Programs that use `AsyncStore` on a simulated cluster. The model judges what they are told."""
+"""A simulated cluster whose clients are programs that use the real `AsyncStore`.
+
+    program ─► AsyncStore ─► virtual_rpc ─► KvService ─► forwarder ─► simulated node
+       └──── compares each result with the model, through the `ledger`
+
+The programs are in `applications`, `watching_programs` and `lease_programs`.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import random
 from collections import Counter
-from contextlib import suppress
-from operator import attrgetter
+from collections.abc import Coroutine, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar, copy_context
+from dataclasses import dataclass
 from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 from kvstore.client.async_store import AsyncStore
 from kvstore.client.base.settings import Settings
-from kvstore.errors import CompactedError, KvError
-from tests.kvstore import changes as make
-from tests.simulation import store as store_module
-from tests.simulation.scenario import SAFE_CLOCK_DRIFT, NodeScenario
+from tests.simulation import applications, lease_programs, watching_programs
+from tests.simulation.applications import Application, Program
+from tests.simulation.ledger import Ledger
+from tests.simulation.scenario import NodeScenario
 from tests.simulation.store import Nodes
-from tests.simulation.virtual_rpc import ServingMember, VirtualLoop, virtual_environment
-from tests.simulation.world import MS, RECOVERY_TIMEOUT, SECOND
+from tests.simulation.virtual_loop import VirtualLoop
+from tests.simulation.virtual_rpc import ClientHost, ServingMember, virtual_environment
+from tests.simulation.world import MS, RECOVERY_TIMEOUT, SECOND, Violation
 
-_KEYS = (b"p/a", b"p/b", b"p/c")
-_ALL = make.prefix(b"p/")
+WRITERS = (applications.put, applications.transact, applications.update)
+THEMES: dict[str, tuple[Program, ...]] = {
+    "writes": (
+        applications.put, applications.put_many, applications.transact, applications.delete,
+        lease_programs.manage_lease, lease_programs.put_with_ttl, applications.close,
+    ),
+    "reads": (
+        *WRITERS, applications.get, applications.get_many, applications.read_range,
+        applications.summarize, applications.compact,
+    ),
+    "watches": (
+        applications.transact, applications.update, watching_programs.watch,
+        watching_programs.watch, watching_programs.follow, applications.compact,
+    ),
+    "locks": (
+        lease_programs.hold_lock, lease_programs.hold_lock, lease_programs.hold_lease,
+        lease_programs.register, watching_programs.observe, applications.compact,
+    ),
+}  # fmt: skip
+"""Programs that interfere with each other. A run concentrates on one theme."""
+
+_SMALL_PAGES = {
+    "kvstore.client.calls.batch_reads.BATCH_SIZE": 2,
+    "kvstore.client.calls.changes.DELETE_STEP": 2,
+    "kvstore.client.calls.reads._NAMES_PAGE_SIZE": 2,
+    "kvstore.mvcc.ranges.DEFAULT_LIMIT": 2,
+    "kvstore._generated.kv.KV_EVENTS_MAX": 1,
+    "kvstore._generated.kv.KV_LEASES_MAX": 2,
+}
+_SHORT_QUEUES = {
+    "kvstore.client.calls.call_queues.MAX_CONCURRENT_READS": 2,
+    "kvstore.client.calls.call_queues.MAX_CONCURRENT_PAGES": 1,
+    "kvstore.client.calls.call_queues.MAX_CONCURRENT_CHANGES": 4,
+    "kvstore.client.drivers.long_polls.MAX_POLLS": 2,
+    "kvstore.service.forwarding.MAX_CALLS": 3,
+}
+_SMALL_SESSION = 3
 
 
-def _draw(rng: random.Random) -> NodeScenario:
-    """Return a scenario that is about as slow as a real cluster, as the client's pauses assume."""
-    fast = NodeScenario.draw(rng)
-    return fast.but(
-        clients=0, read_only_clients=0, local_clients=0, lease_holders=0, tick=50 * MS,
-        duration=20 * SECOND, fault_interval=10 * fast.fault_interval, downtime=500 * MS,
-        fault_duration=5 * fast.fault_duration, clock_drift=SAFE_CLOCK_DRIFT, hint_share=0.0,
-        check_invariants=False, max_sessions=rng.choice((2, 10)),
-    )  # fmt: skip
+@dataclass(frozen=True, kw_only=True)
+class ProgramScenario(NodeScenario):
+    """The settings of a run with programs. Ticks are as long as the client's pauses assume."""
+
+    programs: tuple[Program, ...] = WRITERS
+    """What each application runs, all at the same time."""
+    applications: int = 2
+    # The mean pause between two runs of a program in seconds, and the share that is cancelled
+    program_pause: float = 0.2
+    cancel_share: float = 0.1
+    # The shares of applications that know only one node, and that use no sessions
+    one_address_share: float = 0.4
+    sessionless_share: float = 0.2
+    # The mean time between two faults of an application's links, or 0 for no such faults
+    client_fault_interval: int = 2 * SECOND
+    # Limits that are so low that a few keys and calls reach them
+    has_small_pages: bool = True
+    has_short_queues: bool = False
+    has_small_sessions: bool = False
+
+    duration: int = 6 * SECOND
+    tick: int = 50 * MS
+    spare_nodes: int = 1
+    request_loss: float = 0.04
+    loss: float = 0.005
+    fault_interval: int = 1000 * MS
+    fault_duration: int = 700 * MS
+    downtime: int = 300 * MS
+    membership_change: float = 0
+    isolate: float = 4
+    shutdown: float = 2
+    stall: float = 2
+    # There are no other clients.
+    clients: int = 0
+    read_only_clients: int = 0
+    local_clients: int = 0
+    lease_holders: int = 0
+    key_count: int = 1
+
+    @classmethod
+    def draw(cls, rng: random.Random) -> ProgramScenario:
+        """Return a random scenario with the programs of one theme, and one of another."""
+        theme, other_theme = rng.sample(list(THEMES.values()), 2)
+        return cls(
+            programs=(*theme, rng.choice(other_theme)),
+            nodes=rng.choice((1, 3, 3, 3, 3)),
+            cancel_share=rng.choice((0.0, 0.1, 0.3)),
+            client_fault_interval=rng.choice((1, 2, 5)) * SECOND,
+            has_small_pages=rng.random() < 0.8,
+            has_short_queues=rng.random() < 0.4,
+            has_small_sessions=rng.random() < 0.3,
+            max_sessions=rng.choice((1, 10, 10)),
+            max_log_entries=rng.choice((40, 150)),
+            request_loss=rng.choice((0.01, 0.04, 0.12)),
+            fault_interval=rng.choice((500, 1000, 3000)) * MS,
+            membership_change=rng.choice((0, 0, 0, 10)),
+        ).with_some_faults(rng)
 
 
 class Programs(Nodes):
-    """A cluster whose clients are real stores. Several tasks share each of them."""
+    """A cluster of whole nodes with their services, and applications with real clients."""
 
     kind = "programs"
-    draw = staticmethod(_draw)  # type: ignore[assignment]
+    draw = ProgramScenario.draw
+    member_class = ServingMember
+    scenario: ProgramScenario
+    calling_host: ContextVar[ClientHost] = ContextVar("calling_host")
+    """The host of the current task."""
 
     def begin(self) -> None:
-        self.loop = VirtualLoop(self, self.events.after)
-        with patch.multiple(
-            store_module, NodeMember=ServingMember, RandomCalls=Mock(), BackgroundChanges=Mock()
-        ):
-            super().begin()
-        self._truth = self.model.reference.store
-        self._tasks: list[asyncio.Task[None]] = []
-        # For each write, the numbers of times that it may have been executed
-        self._executions: list[set[int]] = []
-        self._own_revisions: Counter[AsyncStore] = Counter()
+        self.loop = VirtualLoop(self.events, self.events.after)
+        """The event loop of all applications."""
+        self.node_loops: list[VirtualLoop] = []
+        self._applications: list[Application] = []
+        self._pretended_time: float | None = None
+        super().begin()
+        self.ledger = Ledger(self)
+        self.members_by_address: dict[str, Any] = {
+            f"tcp://{self.info(node).address}": member for node, member in self.nodes.items()
+        }
+
+    def start_background_calls(self) -> None:
+        """Start none, because the programs must know all writes."""
+
+    def client_time(self) -> float:
+        """Return the time on the clients' clock, in seconds."""
+        return self.loop.time() if self._pretended_time is None else self._pretended_time
+
+    @contextmanager
+    def clients_at(self, time: float) -> Iterator[None]:
+        """Let the clients' clock show another time within a block, which must not wait."""
+        self._pretended_time = time
+        try:
+            yield
+        finally:
+            self._pretended_time = None
+
+    # ------------------------------------------------------------------ the run
 
     def run_to_end(self) -> Counter[str]:
-        rng = self.rng
-        programs = [self._write, self._read, self._lock, self._follow, self._watch, self._compact]
-        programs = [self._write, *rng.sample(programs, 4)]
-        with virtual_environment(self):
-            for _ in range(3):
-                addresses = [f"tcp://{self.info(node).address}" for node in self.nodes]
-                rng.shuffle(addresses)
-                if rng.random() < 0.4 and not self.scenario.membership_change:
-                    addresses = [min(addresses)]  # this node forwards the writes
-                settings = Settings(follows_members=False, exactly_once=rng.random() < 0.8)
-                store = AsyncStore(addresses, rng.choice((0.5, 2, 10)), settings)
-                self._own_revisions[store] = 0
-                self._tasks += [self.loop.create_task(self._repeat(p, store)) for p in programs]
-            for task in self._tasks:
-                task.add_done_callback(asyncio.Task.result)
-            counts: Counter[str] = self.loop.run(super().run_to_end)
-            return counts
+        with virtual_environment(self), ExitStack() as stack:
+            for name, limit in self._low_limits().items():
+                stack.enter_context(patch(name, limit))
+            stack.callback(self._shut_down)
+            self._applications = [
+                self._create_application(f"10.0.0.{number + 1}")
+                for number in range(self.scenario.applications)
+            ]
+            self._tasks = [
+                self._start_task(app, app.repeat(program), program.__name__)
+                for app in self._applications
+                for program in self.scenario.programs
+            ]
+            # Faults call nodes directly, whose services then need some running loop.
+            return self.loop.run(super().run_to_end).copy()  # without what the shutdown counts
+
+    def _low_limits(self) -> dict[str, int]:
+        scenario = self.scenario
+        limits: dict[str, int] = {}
+        if scenario.has_small_pages:
+            limits |= _SMALL_PAGES
+        if scenario.has_short_queues:
+            limits |= _SHORT_QUEUES
+        if scenario.has_small_sessions:
+            limits["kvstore.mvcc.sessions.SESSION_RESULTS_MAX"] = _SMALL_SESSION
+            self.model.reference.results_max = _SMALL_SESSION
+        return limits
+
+    def _create_application(self, name: str) -> Application:
+        rng, scenario = self.rng, self.scenario
+        addresses = list(self.members_by_address)
+        if not scenario.membership_change:  # or else all the known nodes might be removed
+            del addresses[scenario.nodes :]
+        rng.shuffle(addresses)
+        if not scenario.membership_change:
+            # A single node forwards the writes. Two may name a leader that the client doesn't know.
+            del addresses[1 if rng.random() < scenario.one_address_share else rng.choice((2, 5)) :]
+        exactly_once = rng.random() >= scenario.sessionless_share
+        settings = Settings(follows_members=False, exactly_once=exactly_once)
+        store = AsyncStore(addresses, rng.choice((0.5, 2, 10)), settings)
+        self.note(f"{name} uses {addresses}, timeout={store.timeout}, {exactly_once=}")
+        return Application(self, ClientHost(self, name), store)
+
+    def _start_task(
+        self, app: Application, coroutine: Coroutine[Any, Any, None], name: str
+    ) -> asyncio.Task[None]:
+        """Start a task on an application's host. An exception in it is a violation."""
+
+        def check_end(task: asyncio.Task[None]) -> None:
+            if task.cancelled():
+                self.report_violation(f"{name} was cancelled by the client")
+            elif (error := task.exception()) is not None:
+                self.events.after(0, _raise_violation, f"{name} has failed: {error!r}", error)
+
+        context = copy_context()
+        context.run(self.calling_host.set, app.host)
+        task = self.loop.create_task(coroutine, name=name, context=context)
+        task.add_done_callback(check_end)
+        return task
+
+    def _wait_for(self, tasks: Iterable[asyncio.Task[None]]) -> None:
+        for task in tasks:
+            try:
+                self.wait_until(task.done, RECOVERY_TIMEOUT)
+            except Violation as violation:
+                violation.add_note(f"while waiting for the program {task.get_name()}")
+                raise
+
+    def _run_program(self, app: Application, program: Any) -> None:
+        self._wait_for([self._start_task(app, program(app), program.__name__)])
 
     def finish(self) -> None:
-        self.wait_until(lambda: all(task.done() for task in self._tasks), 2 * RECOVERY_TIMEOUT)
-        closing = asyncio.gather(*(store.close() for store in self._own_revisions))
-        self.wait_until(lambda: closing.done() and not asyncio.all_tasks(), RECOVERY_TIMEOUT)
+        """Wait for the programs and the nodes. Then check the recovered clients and all writes."""
+        self._wait_for(self._tasks)
         super().finish()
-        puts = [event for event in self._events(1) if event.item.value]
-        executions = Counter(int(event.item.value.split()[0]) for event in puts)
-        for number, allowed in enumerate(self._executions):
-            self._expect("executions", executions[number], allowed)
-        for event in puts:
-            old = event.previous.value.split()[0] if event.previous else b"-"
-            self._expect("updates", event.item.value.split()[1:], ([], [old]))
+        for app in self._applications:
+            self._run_program(app, lease_programs.wait_for_cluster)
+        if lease_programs.hold_lock in self.scenario.programs:
+            self._run_program(self._applications[0], lease_programs.use_healthy_cluster)
+        self.ledger.check_writes()
+        # This raises what the last checks have reported.
+        end = self.events.now + MS
+        self.wait_until(lambda: self.events.now > end)
 
-    def _events(self, first: int) -> list[Any]:
-        return self.model.reference.events_since(b"", (_ALL,), first, flags=1)
+    def _shut_down(self) -> None:
+        async def close_stores() -> None:
+            for app in self._applications:
+                await app.store.close()
 
-    def _expect(self, what: str, actual: object, allowed: Any) -> None:
-        self.counts[f"{what} of programs"] += 1
-        assert actual in allowed, f"wrong {what}: {actual!r} instead of one of {allowed!r}"
+        self.trace, self.is_stopping = None, True
+        self.loop.shut_down(close_stores)
+        for loop in self.node_loops:
+            loop.shut_down()
 
-    async def _repeat(self, program: Any, store: AsyncStore) -> None:
-        """Run a program again and again. Sometimes cancel it."""
-        while not self.is_stopping:
-            await asyncio.sleep(0.3 * self.rng.random())
-            try:
-                async with asyncio.timeout(self.rng.choice((*[None] * 8, 0.005, 0.5))):
-                    await program(store)
-            except (KvError, TimeoutError) as error:
-                self.counts[f"{type(error).__name__} in {program.__name__}"] += 1
 
-    async def _write(self, store: AsyncStore) -> None:
-        rng, number, allowed = self.rng, len(self._executions), {0, 1}
-        self._executions.append(allowed)
-        key, ttl = rng.choice(_KEYS), rng.choice((None, None, 1))
-        try:
-            if rng.random() < 0.5:
-                await store.update(key, lambda v: b"%d " % number + (v or b"-").split()[0], ttl=ttl)
-            else:
-                item = self._truth.states[-1].get((b"", key))
-                condition: Any = rng.choice(({}, {"if_revision": item.mod_revision if item else 0}))
-                revision = (await store.put(key, str(number), ttl=ttl, **condition)).revision
-                self._expect("puts", int(self._truth.states[revision][b"", key].value), [number])
-                self._own_revisions[store] = max(self._own_revisions[store], revision)
-        except KvError as error:
-            if not error.may_have_executed:
-                allowed.remove(1)
-            raise
-        allowed.remove(0)
-
-    async def _read(self, store: AsyncStore) -> None:
-        options: Any = self.rng.choice(({}, {"consistency": "lease"}, {"max_age": 5}))
-        own = self._own_revisions
-        oldest = own[store] if "max_age" in options else max(own.values(), default=0)
-        if self.rng.random() < 0.5:
-            keys, items = _ALL, [i async for i in store.range(prefix="p/", page_size=1, **options)]
-        else:
-            item = await store.get(_KEYS[0], **options)
-            keys, items = make.single(_KEYS[0]), [item] if item else []
-        revisions = range(oldest, self._truth.revision + 1)
-        self._expect("reads", items, [self._truth.items(b"", keys, r) for r in revisions])
-
-    async def _lock(self, store: AsyncStore) -> None:
-        rng = self.rng
-        async with store.lock("x", ttl=rng.choice((1, 3)), wait=rng.choice((None, 1))) as held:
-            for _ in range(rng.choice((1, 10, 60))):
-                if held.keeper.time_to_expiry(self.loop.time()):
-                    queue = self._truth.items(b"", make.prefix(b"__lock/"), -1)
-                    queue.sort(key=attrgetter("create_revision"))
-                    self._expect("locks", held.key, [item.key for item in queue[:1]])
-                await asyncio.sleep(0.05)
-
-    async def _follow(self, store: AsyncStore) -> None:
-        copy: dict[bytes, Any] = {}
-        async with store.follow(prefix="p/") as events:
-            while not self.is_stopping:
-                for event in await events.poll(1):
-                    copy[event.key] = event.item if event.kind == "put" else None
-                    if event.kind == "complete":
-                        expected = self._truth.items(b"", _ALL, event.item.mod_revision)
-                        self._expect("copies", [*filter(None, map(copy.get, _KEYS))], [expected])
-                await asyncio.sleep(self.rng.random())
-
-    async def _watch(self, store: AsyncStore) -> None:
-        known = max(self._own_revisions.values(), default=0)
-        async with store.watch(prefix="p/") as events:
-            self._expect("starts", events.revision, range(known + 1, self._truth.revision + 2))
-            while not self.is_stopping:
-                first = events.revision
-                items = [event.item for event in await events.poll(1)]
-                due = [e.item for e in self._events(first) if e.item.mod_revision < events.revision]
-                self._expect("events", items, [due])
-
-    async def _compact(self, store: AsyncStore) -> None:
-        await asyncio.sleep(3 * self.rng.random())
-        with suppress(CompactedError):
-            await store.compact(self._truth.revision)
+def _raise_violation(text: str, cause: BaseException) -> None:
+    raise Violation(text) from cause
