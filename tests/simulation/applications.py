@@ -53,6 +53,7 @@ class Application:
         self.store = store
         self.rng = world.rng
         self.ledger = world.ledger
+        self.close_count = 0
         self.own_revision = 1
         """The revision of the newest write that was acknowledged to this application."""
 
@@ -177,6 +178,17 @@ async def put_many(app: Application) -> None:
     await asyncio.sleep(app.rng.random())
 
 
+async def make_many_calls(app: Application) -> None:
+    """Make more calls at once than the store's queues admit. A healthy cluster answers them all."""
+    store, start_time = app.store, app.world.loop.time()
+    calls: list[Awaitable[object]] = []
+    for _ in range(8):
+        calls += [store.put(KEYS[0], b""), store.get(KEYS[0]), store.update(KEYS[1], lambda _: b"")]
+    await asyncio.gather(*calls)
+    duration = app.world.loop.time() - start_time
+    app.ledger.require("timeouts", duration < 1, f"{len(calls)} calls took {duration} s")
+
+
 async def transact(app: Application) -> None:
     """Run a transaction in which both branches write."""
     ledger, rng = app.ledger, app.rng
@@ -224,7 +236,8 @@ async def update(app: Application) -> None:
                 ledger.require("updates", keeps_lease == (ttl is None), f"the lease of {item}")
         return values
 
-    with suppress(*([errors.LeaseNotFoundError] if ttl else [])):  # the TTL was too short
+    allowed_errors = [errors.LeaseNotFoundError] if ttl else []  # if the calls took that long
+    with suppress(*allowed_errors):
         with ledger.write("update") as tag:
             if len(keys) == 1:
                 result = [await app.store.update(keys[0], lambda old: compute(old)[0], ttl=ttl)]
@@ -273,10 +286,8 @@ async def compact(app: Application) -> None:
 
 async def close(app: Application) -> None:
     """Close the store while other programs use it. Their next calls reconnect."""
-    await asyncio.sleep(3 * app.rng.random())
-    with suppress(TimeoutError):  # aim at a moment at which a call is in flight
-        async with asyncio.timeout(1):
-            await app.store.get(KEYS[0], consistency="serializable")
+    await asyncio.sleep(2 * app.rng.random())
+    app.close_count += 1
     await app.store.close()
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from kvstore import errors
 from kvstore.client.async_leases import AsyncLease
 from kvstore.client.async_locks import AsyncHeldLock
+from tests.kvstore import changes as make
 from tests.simulation.applications import OUTAGE_ERRORS, Application
 from tests.simulation.watching_programs import ELECTION
 
@@ -17,6 +18,12 @@ _SLOWEST_CLOCK = 0.92
 """The lowest rate of a client's clock, relative to the leader's: see docs/store/consistency.md."""
 _LONG_TTL = 600
 _CHECK_INTERVAL = 0.1
+
+
+async def _wait_until(condition: Callable[[], object]) -> None:
+    """Wait for a change in the model. If there is none, the run fails for lack of progress."""
+    while not condition():  # noqa: ASYNC110 (the model has no events)
+        await asyncio.sleep(_CHECK_INTERVAL)
 
 
 async def _hold(
@@ -52,14 +59,17 @@ async def _hold(
 
 
 async def hold_lease(app: Application) -> None:
-    """Hold a lease that the client renews."""
-    ttl, loss, leases = app.rng.choice((1, 2)), asyncio.Event(), app.ledger.reference.leases
+    """Hold a lease that the client renews. Even after an outage, it must then be revoked."""
+    ttl, loss = app.rng.choice((1, 2, _LONG_TTL)), asyncio.Event()
+    leases, close_count = app.ledger.reference.leases, app.close_count
     with suppress(errors.LeaseNotFoundError):
         async with app.store.lease(ttl, on_lost=loss.set) as lease:
+            lease_id = lease.id
             await _hold(
-                app, lease, lease.id, ttl=ttl, time_to_stop=0, loss=loss,
-                is_held=lambda: lease.id in leases,
+                app, lease, lease_id, ttl=ttl, time_to_stop=0, loss=loss,
+                is_held=lambda: lease_id in leases,
             )  # fmt: skip
+        await _wait_until(lambda: lease_id not in leases or app.close_count > close_count)
 
 
 async def hold_lock(app: Application) -> None:
@@ -144,15 +154,14 @@ async def register(app: Application) -> None:
         async with app.store.register(key, tag := ledger.new_tag(), ttl=1):
             ledger.require("registrations", ledger.revisions_of(tag), key)
             await asyncio.sleep(3 * app.rng.random())
-            while ledger.item(key) is None:  # noqa: ASYNC110 (the model has no events)
-                await asyncio.sleep(_CHECK_INTERVAL)
+            await _wait_until(lambda: ledger.item(key))
             app.world.counts["registrations restored"] += len(ledger.revisions_of(tag)) > 1
 
 
 async def use_healthy_cluster(app: Application) -> None:
     """Check what the client guarantees only without faults: it keeps leases, and reacts at once."""
     ledger, store, leases = app.ledger, app.store, app.ledger.reference.leases
-    loss = asyncio.Event()
+    loss, queue = asyncio.Event(), make.prefix(b"__lock/last~")
     async with (
         store.lease(1) as lease,
         store.register(b"own/last", b"", ttl=1),
@@ -161,6 +170,10 @@ async def use_healthy_cluster(app: Application) -> None:
         lease_id = lease.id
         await store.delete(b"own/last")
         successor = asyncio.create_task(store.lock("last", ttl=1).acquire())
+        await _wait_until(lambda: len(ledger.items(queue)) == 2)
+        (waiting,) = (item for item in ledger.items(queue) if item.key != held.key)
+        await asyncio.sleep(_CHECK_INTERVAL)
+        await store.lease_revoke(waiting.lease)  # the successor must join the queue again
         await asyncio.sleep(1.2)
         ledger.require("renewals", not (lease.lost or held.lost or successor.done()))
         ledger.require("registrations", ledger.item(b"own/last"), "the key has not come back")

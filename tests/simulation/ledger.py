@@ -121,6 +121,8 @@ class Ledger:
         try:
             yield tag
         except KvError as error:
+            # The cluster forgets only the results that the client says it no longer waits for.
+            self.require("errors", error.code != kv.KV_OUTCOME_FORGOTTEN, error)
             write.max_executions = int(error.may_have_executed)
             outcome = "unknown" if error.may_have_executed else "not executed"
             counts[f"writes reported as {outcome}"] += 1

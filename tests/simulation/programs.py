@@ -245,6 +245,8 @@ class Programs(Nodes):
         super().finish()
         for app in self._applications:
             self._run_program(app, lease_programs.wait_for_cluster)
+        if applications.put_many in self.scenario.programs:
+            self._run_program(self._applications[0], applications.make_many_calls)
         if lease_programs.hold_lock in self.scenario.programs:
             self._run_program(self._applications[0], lease_programs.use_healthy_cluster)
         self.ledger.check_writes()

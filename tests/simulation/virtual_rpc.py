@@ -80,7 +80,7 @@ class VirtualNode(Node):
         self._scan_slots = Slots(2, "the write was queued behind other range writes")
         self._space_waiters = SpaceWaiters(0, lambda: False)
         self.members, self.start_watch = replica.cluster_view.members, replica.start_watch
-        self.watch_policy = lambda on_policy: None  # noqa: ARG005 (there is no policy)
+        self.watch_policy = lambda on_policy: None
 
     def start_change(self, command: commands.command, *args: Any, **options: Any) -> None:
         """Propose a change, unless it deletes a `LARGE_RANGE` at once."""
@@ -190,6 +190,8 @@ class ClientHost:
         """The extra delay of each reply, in nanoseconds."""
         self.renewal_times: dict[int, float] = {}
         """Lease → when this host sent the request from which the cluster guarantees the TTL."""
+        self.written_revision = 0
+        """The newest revision that was acknowledged to this host for a put."""
         if world.scenario.client_fault_interval:
             world.run_activity(self._inject_faults())
 
@@ -288,6 +290,7 @@ class VirtualConnection:
         self._host = host
         self._member = member
         self._calls: dict[VirtualCall, None] = {}
+        self._connect_time = host.world.events.now
 
     async def call(self, procedure: Any, arguments: bytes, seconds: float) -> Any:
         """Return the reply to a call. Raises `RpcError`."""
@@ -297,18 +300,37 @@ class VirtualConnection:
         (argument,), _ = procedure.unpack_args(arguments, 0, len(arguments), len(arguments))
         world.note(f"{host.name} calls {procedure.name} of {member.id}")
         send_time = world.loop.time()
-        if procedure is kv.KV_V1.KV_LEASE_GRANT:  # a retry may get the first attempt's result
-            host.renewal_times.setdefault(argument.lease, send_time)
+        self._inspect_request(argument)
         reply = await self._exchange(procedure.name, argument, len(arguments), seconds)
         if isinstance(reply, Exception):
             world.note(f"{host.name} gets no reply to {procedure.name}: {reply}")
             raise reply
         world.note(f"{host.name} gets code {reply.result.code} for {procedure.name}")
-        if procedure is kv.KV_V1.KV_LEASE_KEEPALIVE and reply.result.code == kv.KV_OK:
-            times = host.renewal_times
-            times[argument.lease] = max(times.get(argument.lease, 0.0), send_time)
+        if reply.result.code == kv.KV_OK:
+            self._inspect_success(argument, reply, send_time)
         packed = procedure.pack_result(reply)
         return procedure.unpack_result(packed, 0, len(packed), len(packed))[0]
+
+    def _inspect_request(self, argument: Any) -> None:
+        """Record a grant, and check that a read with `max_age` demands the host's own writes.
+
+        Few reads reach a node that lacks just these writes, so the results would seldom show it.
+        """
+        host, world, header = self._host, self._host.world, argument.header
+        if isinstance(argument, kv.kv_lease_grant_args):  # a retry may get this attempt's result
+            host.renewal_times.setdefault(argument.lease, world.loop.time())
+        # A request that has waited for the connection may be older than the last write.
+        if header.max_age_ms and world.events.now > self._connect_time + MS:
+            is_enough = header.min_revision >= host.written_revision
+            world.ledger.require("reads of own writes", is_enough, header)
+
+    def _inspect_success(self, argument: Any, reply: Any, send_time: float) -> None:
+        host = self._host
+        if isinstance(argument, kv.kv_lease_keepalive_args):
+            last_time = host.renewal_times.get(argument.lease, 0.0)
+            host.renewal_times[argument.lease] = max(last_time, send_time)
+        elif isinstance(argument, kv.kv_put_args):
+            host.written_revision = max(host.written_revision, reply.result.ok.commit.revision)
 
     async def _exchange(self, procedure: str, argument: Any, size: int, seconds: float) -> Any:
         call, open_calls = VirtualCall(self._host, self._member, size), self._member.open_calls
