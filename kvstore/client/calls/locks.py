@@ -106,7 +106,7 @@ class Candidate:
                     self.keeper.mark_ended()
                     return
                 # The watch has missed changes. Check the key, and begin a new watch from there.
-                yield from self._read_key_ahead(runner, timeout)
+                yield from self._read_key_ahead(runner, min(timeout, self._check_remaining(runner)))
             except LeaseNotFoundError:
                 return
             except KvError as error:

@@ -6,17 +6,20 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from math import inf
 from typing import Any
 
 import pytest
 
 import kvstore
 from kvstore import errors
+from kvstore._generated import kv
 from kvstore.client.base.settings import Settings
 from kvstore.client.calls.leases import LeaseKeeper
 from kvstore.client.calls.locks import TIME_TO_STOP, Candidate
 from kvstore.client.drivers.sync_driver import FlowDriver
 from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.client.fake_driver import ERROR_REPLIES, FakeDriver
 from tests.kvstore.cluster import started, within
 from tests.support.environment.network_namespaces import command
 
@@ -192,6 +195,20 @@ def test_place_in_queue_survives_outage(cluster: Cluster) -> None:
         hours = 2.0  # once the lock is held, the lease counts down
         assert not candidate.keeper.remaining(runner.clock())
     driver.close()
+
+
+def test_loss_of_lock_is_reported_in_time_after_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The holder reads the queue again after a compaction, and the cluster no longer replies."""
+    monkeypatch.setitem(ERROR_REPLIES, "compacted", (kv.KV_COMPACTED, 0))
+    driver = FakeDriver(["ok", "compacted"], last_outcome="timed_out")
+    runner, keeper = driver.runner(nodes=3), LeaseKeeper(9.0, time_to_stop=TIME_TO_STOP)
+    candidate = Candidate("jobs", value="", keeper=keeper)
+    driver.drive(keeper.grant(runner, runner.deadline_in(5.0)), deadline=inf)
+    keeper.checks_expiry = True  # as for the holder
+    expiry = driver.now + keeper.time_to_expiry(driver.now)
+    driver.drive(candidate.wait_until_lost(runner, timeout=10.0), deadline=inf)
+    assert driver.sent[2].procedure == "KV_RANGE"
+    assert driver.now < expiry
 
 
 def test_short_leadership_is_observed(cluster: Cluster, store: Any) -> None:
