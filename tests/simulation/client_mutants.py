@@ -23,6 +23,11 @@ PLAIN = ProgramScenario(duration=4 * SECOND, fault_interval=2 * SECOND, sessionl
 LOST_REPLIES = PLAIN.but(request_loss=0.2, program_pause=0.05, client_fault_interval=SECOND)
 FORWARDED = LOST_REPLIES.but(one_address_share=1.0, applications=3, client_fault_interval=0)
 LEASES = PLAIN.but(programs=(lease_programs.hold_lease, lease_programs.hold_lock))
+LOCKS_AND_COMPACTION = PLAIN.but(
+    programs=(lease_programs.hold_lock, applications.put, *[applications.compact] * 3), nodes=1,
+    request_loss=0.12, client_fault_interval=0, cancel_share=0.0, duration=15 * SECOND,
+    fault_interval=15 * SECOND, setback_outage_share=1.0,
+)  # fmt: skip
 WATCHES = PLAIN.but(programs=(*WRITERS, watching_programs.watch, watching_programs.watch))
 COPIES = PLAIN.but(programs=(*WRITERS, applications.compact, *[watching_programs.follow] * 2))
 PAGES = PLAIN.but(programs=(*WRITERS, applications.read_range, applications.get_many))
@@ -127,6 +132,13 @@ def count_ttl_from_reply_to_renewal(
 ) -> Flow[None]:
     yield from renew(self, runner, deadline)
     self._extend(runner.clock(), self.ttl)
+
+
+@mutant(LOCKS_AND_COMPACTION, "wrong reports of a loss")
+@replaces(f"{_CALLS}.locks.Candidate._read_key_ahead")
+def read_queue_beyond_loss_of_lock(read: Any, self: Any, runner: Any, _timeout: float) -> Any:
+    """Wait for the whole timeout, when the holder checks its key after a compaction."""
+    return read(self, runner, 10.0)
 
 
 @mutant(LEASES.but(programs=(lease_programs.hold_lock,) * 3), "wrong holders", "wrong fencing")

@@ -83,6 +83,8 @@ class ProgramScenario(NodeScenario):
     sessionless_share: float = 0.2
     # The mean time between two faults of an application's links, or 0 for no such faults
     client_fault_interval: int = 2 * SECOND
+    # The share of errors, such as for a compacted revision, that an outage of the client follows
+    setback_outage_share: float = 0.0
     # Limits that are so low that a few keys and calls reach them
     has_small_pages: bool = True
     has_short_queues: bool = False
@@ -116,6 +118,7 @@ class ProgramScenario(NodeScenario):
             nodes=rng.choice((1, 3, 3, 3, 3)),
             cancel_share=rng.choice((0.0, 0.1, 0.3)),
             client_fault_interval=rng.choice((1, 2, 5)) * SECOND,
+            setback_outage_share=rng.choice((0.0, 0.1, 0.6)),
             has_small_pages=rng.random() < 0.8,
             has_short_queues=rng.random() < 0.4,
             has_small_sessions=rng.random() < 0.3,

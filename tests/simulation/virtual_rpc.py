@@ -49,6 +49,8 @@ _MAX_LATE_DELAY = 3 * SECOND
 _REFUSAL_SHARE = 0.08
 """The share of broken connections after which a client can't reconnect for a while. A call then
 ends with attempts that were certainly not executed, after one that may have been."""
+_SETBACKS = (kv.KV_COMPACTED, kv.KV_LEASE_UNKNOWN)
+"""Errors from which the client recovers with further calls. Some outages aim at those calls."""
 _MODULES_WITH_CLOCKS = (
     "kvstore.service.", "kvstore.engine.queues", async_driver.__name__, run_cleanup.__module__,
 )  # fmt: skip
@@ -195,6 +197,13 @@ class ClientHost:
         if world.scenario.client_fault_interval:
             world.run_activity(self._inject_faults())
 
+    def on_setback(self) -> None:
+        """Perhaps cut this host off, just when its client has to recover from an error."""
+        world = self.world
+        if not world.is_stopping and world.rng.random() < world.scenario.setback_outage_share:
+            world.counts["clients cut off after a setback"] += 1
+            self.refused_until = world.events.now + world.rng.randrange(3 * SECOND)
+
     def _inject_faults(self) -> Activity:
         world, rng = self.world, self.world.rng
         while True:
@@ -308,6 +317,8 @@ class VirtualConnection:
         world.note(f"{host.name} gets code {reply.result.code} for {procedure.name}")
         if reply.result.code == kv.KV_OK:
             self._inspect_success(argument, reply, send_time)
+        elif reply.result.code in _SETBACKS:
+            host.on_setback()
         packed = procedure.pack_result(reply)
         return procedure.unpack_result(packed, 0, len(packed), len(packed))[0]
 
@@ -333,10 +344,14 @@ class VirtualConnection:
             host.written_revision = max(host.written_revision, reply.result.ok.commit.revision)
 
     async def _exchange(self, procedure: str, argument: Any, size: int, seconds: float) -> Any:
+        world = self._host.world
         call, open_calls = VirtualCall(self._host, self._member, size), self._member.open_calls
         timeout = min(seconds, self.stall_timeout)
-        timer = self._host.world.loop.call_later(timeout, call.finish, ReplyTimeout("no reply"))
+        timer = world.loop.call_later(timeout, call.finish, ReplyTimeout("no reply"))
         self._calls[call] = open_calls[call] = None
+        if world.rng.random() < 2 * world.request_loss:
+            # Break the connection during a long poll, or while the call waits for a leader.
+            world.events.after(world.rng.randrange(SECOND), call.break_connection)
         try:
             call.send(procedure, argument)
             return await call.reply
