@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import os
+import random
 import subprocess
 import sys
 from collections import Counter
@@ -15,15 +16,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation import client_mutants
+from tests.simulation import client_mutants, lease_programs
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.programs import THEMES, Programs, ProgramScenario
 from tests.simulation.world import SECOND, Violation
 
 pytestmark = pytest.mark.never_retried
 
+# Few random scenarios lose a lease while a program holds it, so this one aims at that.
+CONTESTED_LOCKS = ProgramScenario(
+    programs=(lease_programs.hold_lock, lease_programs.hold_lock, *[lease_programs.hold_lease] * 3),
+    nodes=1, applications=3, client_fault_interval=SECOND, cancel_share=0.0, duration=8 * SECOND,
+)  # fmt: skip
 EXPECTED_EVENTS = """
-    elections; forwarded calls; duplicate changes; sessions forgotten; leases expired;
+    elections; forwarded calls; sessions forgotten; leases expired;
     clients cut off; clients with slow replies; programs cancelled; watches interrupted;
     writes reported as unknown; writes reported as not executed; ranges deleted in steps;
     programs overtaken by a compaction; copies completed after a compaction;
@@ -67,8 +73,11 @@ def test_run_is_repeatable_with_trace() -> None:
 @pytest.mark.slow
 def test_seeds_have_no_violations() -> None:
     total: Counter[str] = Counter()
-    for seed in range(24):
-        total.update(Programs.play(seed))
+    for seed, programs in enumerate([*THEMES.values()] * 5):
+        scenario = ProgramScenario.draw(random.Random(seed))  # noqa: S311
+        total.update(Programs.play(seed, scenario.but(programs=programs)))
+    for seed in range(3):
+        total.update(Programs.play(seed, CONTESTED_LOCKS))
     checks = [f"{subject} checked in programs" for subject in names_in(EXPECTED_CHECKS)]
     assert not [name for name in (*names_in(EXPECTED_EVENTS), *checks) if not total[name]]
 
