@@ -189,6 +189,19 @@ async def make_many_calls(app: Application) -> None:
     app.ledger.require("timeouts", duration < 1, f"{len(calls)} calls took {duration} s")
 
 
+async def fail_over(app: Application) -> None:
+    """Lose the link to one node of a healthy cluster. Calls must succeed through the others."""
+    world = app.world
+    # Renew the session, because the cluster may have evicted it in favor of another one.
+    await app.store.put(KEYS[0], b"")
+    app.host.unreachable_nodes = {app.rng.choice((world.leader().id, app.host.last_called_node))}
+    if app.chance():
+        await app.store.get(KEYS[0], timeout=25)
+    with app.ledger.write("put") as tag:
+        result = await app.store.put(KEYS[0], tag, durable="all", timeout=25)
+    app.ledger.expect("failovers", result.durable_nodes, world.scenario.nodes)
+
+
 async def transact(app: Application) -> None:
     """Run a transaction in which both branches write."""
     ledger, rng = app.ledger, app.rng
@@ -246,6 +259,14 @@ async def update(app: Application) -> None:
         for revision in ledger.revisions_of(tag):
             app.record_write(revision)
             ledger.expect("updates", result, check(revision))
+
+
+async def recreate(app: Application) -> None:
+    """Delete a shared key and put it again, which an update must notice although it looks new."""
+    key = app.rng.choice(KEYS[:2])
+    await app.store.delete(key)
+    with app.ledger.write("put") as tag:
+        app.record_write((await app.store.put(key, tag)).revision)
 
 
 async def delete(app: Application) -> None:

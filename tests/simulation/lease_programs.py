@@ -115,6 +115,9 @@ async def manage_lease(app: Application) -> None:
     key = b"own/%d" % lease
     with ledger.write("put") as tag:
         app.record_write((await store.put(key, tag, lease=lease)).revision)
+    if app.chance(0.3):
+        with ledger.write("put") as tag:
+            await store.put(key, tag, keep_lease=True)
     if app.chance():
         ledger.expect("leases", await store.lease_keepalive(lease), _LONG_TTL)
         status = await store.lease_ttl(lease, keys=True)

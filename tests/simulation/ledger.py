@@ -35,6 +35,7 @@ class Ledger:
         self._world = world
         self.reference = world.model.reference
         self._store = self.reference.store
+        self._namespace = world.scenario.namespace
         self._writes: list[Write] = []
         self._tag_count = 0
         self._revisions_by_tag: defaultdict[bytes, list[int]] = defaultdict(list)
@@ -64,11 +65,11 @@ class Ledger:
 
     def item(self, key: bytes, revision: int = -1) -> kv.kv_item | None:
         """Return the item of a key at a revision, by default the newest."""
-        return self._store.states[revision].get((b"", key))
+        return self._store.states[revision].get((self._namespace, key))
 
     def items(self, keys: kv.kv_key_range, revision: int = -1) -> list[kv.kv_item]:
         """Return the items of a range at a revision, by default the newest."""
-        return self._store.items(b"", keys, revision)
+        return self._store.items(self._namespace, keys, revision)
 
     def changes(self, revision: int) -> dict[bytes, bytes | None]:
         """Return the keys that a revision has changed, with their values or None if deleted."""
@@ -77,7 +78,7 @@ class Ledger:
 
     def events(self, keys: kv.kv_key_range, first: int, flags: int = 0) -> list[kv.kv_event]:
         """Return the events of a range, starting at revision `first`."""
-        return self.reference.events_since(b"", (keys,), first, flags)
+        return self.reference.events_since(self._namespace, (keys,), first, flags)
 
     def lock_holder(self, name: str, revision: int = -1) -> kv.kv_item | None:
         """Return the oldest item in the queue of a lock or election."""

@@ -34,6 +34,7 @@ THEMES: dict[str, tuple[Program, ...]] = {
     "writes": (
         applications.put, applications.put_many, applications.transact, applications.delete,
         lease_programs.manage_lease, lease_programs.put_with_ttl, applications.close,
+        applications.update, applications.recreate,
     ),
     "reads": (
         *WRITERS, applications.get, applications.get_many, applications.read_range,
@@ -66,6 +67,8 @@ _SHORT_QUEUES = {
     "kvstore.service.forwarding.MAX_CALLS": 3,
 }
 _SMALL_SESSION = 3
+_FAILOVER_SHARE = 0.6
+"""The share of runs that end with a check of failover, if an application knows several nodes."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,6 +78,7 @@ class ProgramScenario(NodeScenario):
     programs: tuple[Program, ...] = WRITERS
     """What each application runs, all at the same time."""
     applications: int = 2
+    namespace: bytes = b""
     # The mean pause between two runs of a program in seconds, and the share that is cancelled
     program_pause: float = 0.2
     cancel_share: float = 0.1
@@ -116,6 +120,7 @@ class ProgramScenario(NodeScenario):
         return cls(
             programs=(*theme, rng.choice(other_theme)),
             nodes=rng.choice((1, 3, 3, 3, 3)),
+            namespace=rng.choice((b"", b"", b"tenant")),
             cancel_share=rng.choice((0.0, 0.1, 0.3)),
             client_fault_interval=rng.choice((1, 2, 5)) * SECOND,
             setback_outage_share=rng.choice((0.0, 0.1, 0.6)),
@@ -145,6 +150,7 @@ class Programs(Nodes):
         """The event loop of all applications."""
         self.node_loops: list[VirtualLoop] = []
         self._applications: list[Application] = []
+        self._failover_application: Application | None = None
         self._pretended_time: float | None = None
         super().begin()
         self.ledger = Ledger(self)
@@ -209,10 +215,15 @@ class Programs(Nodes):
             # A single node forwards the writes. Two may name a leader that the client doesn't know.
             del addresses[1 if rng.random() < scenario.one_address_share else rng.choice((2, 5)) :]
         exactly_once = rng.random() >= scenario.sessionless_share
-        settings = Settings(follows_members=False, exactly_once=exactly_once)
+        settings = Settings(
+            namespace=scenario.namespace, exactly_once=exactly_once, follows_members=False
+        )
         store = AsyncStore(addresses, rng.choice((0.5, 2, 10)), settings)
         self.note(f"{name} uses {addresses}, timeout={store.timeout}, {exactly_once=}")
-        return Application(self, ClientHost(self, name), store)
+        app = Application(self, ClientHost(self, name), store)
+        if len(addresses) > 1 and exactly_once and not scenario.membership_change:
+            self._failover_application = app
+        return app
 
     def _start_task(
         self, app: Application, coroutine: Coroutine[Any, Any, None], name: str
@@ -252,6 +263,8 @@ class Programs(Nodes):
             self._run_program(self._applications[0], applications.make_many_calls)
         if lease_programs.hold_lock in self.scenario.programs:
             self._run_program(self._applications[0], lease_programs.use_healthy_cluster)
+        if self._failover_application is not None and self.rng.random() < _FAILOVER_SHARE:
+            self._run_program(self._failover_application, applications.fail_over)
         self.ledger.check_writes()
         # This raises what the last checks have reported.
         end = self.events.now + MS

@@ -73,7 +73,7 @@ class VirtualNode(Node):
     """The real engine around a simulated replica, without the parts that need a disk or threads."""
 
     def __init__(self, member: ServingMember) -> None:
-        replica = member.replica
+        replica, self._world = member.replica, member.world
         super(Node, self).__init__(member.loop, replica, None, scan_step=3)
         self.config = NodeConfig(node_id=member.id, data_dir=Path())
         self.cluster_id, self.node_id = 1, member.id
@@ -85,7 +85,15 @@ class VirtualNode(Node):
         self.watch_policy = lambda on_policy: None
 
     def start_change(self, command: commands.command, *args: Any, **options: Any) -> None:
-        """Propose a change, unless it deletes a `LARGE_RANGE` at once."""
+        """Propose a change, unless it deletes a `LARGE_RANGE` at once, or is rejected at random.
+
+        Real rejections are too rare to hit the retry of a write that was executed.
+        """
+        world, origin = self._world, command.origin
+        was_executed = (origin.session, origin.sequence) in world.model.index_by_change
+        if world.rng.random() < world.request_loss * (4 if was_executed else 0.25):
+            code = world.rng.choice((kv.KV_NO_SPACE, kv.KV_BUSY))
+            raise RequestError(code, "the node has no room for the write")
         if isinstance(command.change, commands.command_change_COMMAND_DELETE):
             keys = command.change.deletion.keys
             if keys.kind == kv.KV_PREFIX and keys.key.startswith(LARGE_RANGE):
@@ -186,6 +194,7 @@ class ClientHost:
         self.world = world
         self.name = name
         self.unreachable_nodes: set[int] = set()
+        self.last_called_node = 0
         self.refused_until = 0
         """Until this time, attempts to reach any node fail at once."""
         self.reply_delay = 0
@@ -308,7 +317,7 @@ class VirtualConnection:
             raise ConnectError("connection refused")
         (argument,), _ = procedure.unpack_args(arguments, 0, len(arguments), len(arguments))
         world.note(f"{host.name} calls {procedure.name} of {member.id}")
-        send_time = world.loop.time()
+        send_time, host.last_called_node = world.loop.time(), member.id
         self._inspect_request(argument)
         reply = await self._exchange(procedure.name, argument, len(arguments), seconds)
         if isinstance(reply, Exception):
