@@ -20,6 +20,7 @@ from unittest.mock import patch
 
 from kvstore.client.async_store import AsyncStore
 from kvstore.client.base.settings import Settings
+from tests.kvstore.mvcc.reference_store import Limits
 from tests.simulation import applications, lease_programs, watching_programs
 from tests.simulation.applications import Application, Program
 from tests.simulation.ledger import Ledger
@@ -66,7 +67,6 @@ _SHORT_QUEUES = {
     "kvstore.client.drivers.long_polls.MAX_POLLS": 2,
     "kvstore.service.forwarding.MAX_CALLS": 3,
 }
-_SMALL_SESSION = 3
 _FAILOVER_SHARE = 0.6
 """The share of runs that end with a check of failover, if an application knows several nodes."""
 
@@ -92,7 +92,6 @@ class ProgramScenario(NodeScenario):
     # Limits that are so low that a few keys and calls reach them
     has_small_pages: bool = True
     has_short_queues: bool = False
-    has_small_sessions: bool = False
 
     duration: int = 6 * SECOND
     tick: int = 50 * MS
@@ -126,7 +125,7 @@ class ProgramScenario(NodeScenario):
             setback_outage_share=rng.choice((0.0, 0.1, 0.6)),
             has_small_pages=rng.random() < 0.8,
             has_short_queues=rng.random() < 0.4,
-            has_small_sessions=rng.random() < 0.3,
+            limits=Limits(results_per_session=4) if rng.random() < 0.3 else Limits(),
             max_sessions=rng.choice((1, 10, 10)),
             max_log_entries=rng.choice((40, 150)),
             request_loss=rng.choice((0.01, 0.04, 0.12)),
@@ -141,6 +140,7 @@ class Programs(Nodes):
     kind = "programs"
     draw = ProgramScenario.draw
     member_class = ServingMember
+    expiry_check_share = 0.0  # some programs use leases that outlast the run
     scenario: ProgramScenario
     calling_host: ContextVar[ClientHost] = ContextVar("calling_host")
     """The host of the current task."""
@@ -200,9 +200,6 @@ class Programs(Nodes):
             limits |= _SMALL_PAGES
         if scenario.has_short_queues:
             limits |= _SHORT_QUEUES
-        if scenario.has_small_sessions:
-            limits["kvstore.mvcc.sessions.SESSION_RESULTS_MAX"] = _SMALL_SESSION
-            self.model.reference.results_max = _SMALL_SESSION
         return limits
 
     def _create_application(self, name: str) -> Application:
