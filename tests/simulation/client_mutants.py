@@ -72,7 +72,7 @@ def drop_session_of_transaction(create_command: Any, self: Any, request: Any) ->
     return create_command(self, request)
 
 
-@mutant(LOST_REPLIES, "wrong updates")
+@mutant(PLAIN.but(programs=(applications.update,) * 3, program_pause=0.02), "wrong updates")
 @replaces(f"{_CALLS}.read_modify_write._build_transaction")
 def compare_only_first_key_of_update(build: Any, *arguments: Any) -> Any:
     transaction = build(*arguments)
