@@ -272,7 +272,7 @@ async def recreate(app: Application) -> None:
 async def delete(app: Application) -> None:
     """Put keys that nobody else uses, and delete them. A second execution would find none."""
     ledger, store = app.ledger, app.store
-    is_large = app.chance(0.3)
+    is_large = app.chance()
     prefix = (LARGE_RANGE if is_large else b"own/") + ledger.new_tag() + b"/"
     keys = [prefix + b"%d" % i for i in range(4 if is_large else 1)]
     with ledger.write("txn") as tag:
@@ -376,7 +376,7 @@ async def summarize(app: Application) -> None:
             names = []
             async for name in app.store.ls(SHARED.key):
                 names.append(name)
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.15)
             app.check_read(names, list_names, oldest)
         return
     (bounds, keys), (options, oldest) = app.choose_range(), app.choose_freshness()

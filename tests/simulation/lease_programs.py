@@ -42,7 +42,7 @@ async def _hold(
     believe at that moment, if it got no further reply.
     """
     ledger, world = app.ledger, app.world
-    for _ in range(app.rng.choice((1, 3, 10, 25))):
+    for _ in range(app.rng.choice((1, 1, 1, 3, 10, 25))):
         if holder.lost:
             world.counts["leases lost by programs"] += 1
             await asyncio.sleep(ttl / 5)

@@ -39,7 +39,7 @@ THEMES: dict[str, tuple[Program, ...]] = {
     ),
     "reads": (
         *WRITERS, applications.get, applications.get_many, applications.read_range,
-        applications.summarize, applications.compact,
+        applications.summarize, applications.compact, applications.recreate,
     ),
     "watches": (
         applications.transact, applications.update, watching_programs.watch,
@@ -67,6 +67,8 @@ _SHORT_QUEUES = {
     "kvstore.client.drivers.long_polls.MAX_POLLS": 2,
     "kvstore.service.forwarding.MAX_CALLS": 3,
 }
+_BUSY_RUNS = 0.4
+"""The share of runs with many calls and few outages, in which programs race with each other."""
 _FAILOVER_SHARE = 0.6
 """The share of runs that end with a check of failover, if an application knows several nodes."""
 
@@ -116,7 +118,7 @@ class ProgramScenario(NodeScenario):
     def draw(cls, rng: random.Random) -> ProgramScenario:
         """Return a random scenario with the programs of one theme, and one of another."""
         theme, other_theme = rng.sample(list(THEMES.values()), 2)
-        return cls(
+        scenario = cls(
             programs=(*theme, rng.choice(other_theme)),
             nodes=rng.choice((1, 3, 3, 3, 3)),
             namespace=rng.choice((b"", b"", b"tenant")),
@@ -131,7 +133,14 @@ class ProgramScenario(NodeScenario):
             request_loss=rng.choice((0.01, 0.04, 0.12)),
             fault_interval=rng.choice((500, 1000, 3000)) * MS,
             membership_change=rng.choice((0, 0, 0, 10)),
+            loss=rng.choice((0.005, 0.005, 0.1)),
         ).with_some_faults(rng)
+        if rng.random() < _BUSY_RUNS:
+            return scenario.but(
+                duration=3 * SECOND, program_pause=0.04, fault_interval=3 * SECOND,
+                client_fault_interval=3 * SECOND, setback_outage_share=0.0, one_address_share=0.6,
+            )  # fmt: skip
+        return scenario
 
 
 class Programs(Nodes):

@@ -45,9 +45,11 @@ async def watch(app: Application) -> None:
         ({"puts": False}, kv.KV_WATCH_NO_PUTS),
         ({"deletes": False}, kv.KV_WATCH_NO_DELETES),
     ]
-    (event_filter, flags), known = rng.choice(filters), ledger.known_revision()
+    # Equal watches share their polls, so make many of them equal.
+    event_filter, flags = filters[0] if app.chance(0.4) else rng.choice(filters)
+    known = ledger.known_revision()
     first = rng.choice((0, 0, max(1, known + rng.randint(-5, 1))))
-    options |= event_filter | {"revision": first, "timeout": rng.choice((None, 1))}
+    options |= event_filter | {"revision": first, "timeout": rng.choice((None, None, 1))}
     async with app.store.watch(**options) as events:
         starts = [first] if first else range(known + 1, ledger.revision + 2)
         ledger.expect("starts of watches", events.revision, *starts)
