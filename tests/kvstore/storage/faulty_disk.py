@@ -113,6 +113,7 @@ class FaultyDisk:
         self.random = Random(seed)  # noqa: S311 (must be repeatable)
         self.crash_in: int | None = None
         self.sync_fails_in: int | None = None
+        self.sync_count = 0
         self.capacity: int | None = None
         self.copy_on_write = False
         self.open_files = 0
@@ -256,6 +257,7 @@ class FaultyDisk:
                 raise Crash
 
     def fail_sync_if_due(self) -> None:
+        self.sync_count += 1
         if self.sync_fails_in is not None:
             self.sync_fails_in -= 1
             if self.sync_fails_in < 0:
