@@ -6,7 +6,8 @@ taken effect. When a call ends, the checker keeps only the configurations in whi
 with the recorded result. If none remain, no order explains the history.
 
 A pending read takes effect as soon as it can. It changes nothing, so everything that is possible
-without it is also possible after it. This keeps the search small if there are many long reads.
+without it is also possible after it. This keeps the search small if there are many long reads. The
+same goes for a swap that has failed.
 """
 
 from __future__ import annotations
@@ -65,12 +66,16 @@ class Call:
     `start` and `end` are times on a clock that all clients share. If the result of a change is
     unknown, `end` is `NEVER`. Then the change may have taken effect at any time since `start`, or
     not at all, and `swapped` has no meaning.
+
+    `order` is a change's revision if that is known, and otherwise 0. The checker tries concurrent
+    changes only in this order, which shortens the search, and can only make it stricter.
     """
 
     key: bytes
     action: Action
     start: float
     end: float
+    order: int = 0
 
     @property
     def has_result(self) -> bool:
@@ -125,20 +130,36 @@ class _PendingCalls:
         self._calls = calls
         self.changes: set[int] = set()
         self._reads: defaultdict[bytes | None, set[int]] = defaultdict(set)
+        # By the value that they expected
+        self._failed_swaps: defaultdict[bytes | None, set[int]] = defaultdict(set)
 
     def _group_of(self, index: int) -> set[int]:
-        action = self._calls[index].action
-        return self._reads[action.value] if isinstance(action, Read) else self.changes
+        call = self._calls[index]
+        match call.action:
+            case Read(value=value):
+                return self._reads[value]
+            case Swap(expected=expected, swapped=False) if call.has_result:
+                return self._failed_swaps[expected]
+        return self.changes
 
     def add(self, index: int) -> None:
         self._group_of(index).add(index)
 
     def remove(self, index: int) -> None:
         self._group_of(index).remove(index)
+        for expected in [value for value, swaps in self._failed_swaps.items() if not swaps]:
+            del self._failed_swaps[expected]
+
+    def next_changes(self, completed: frozenset[int]) -> list[int]:
+        """Return the changes that may take effect next."""
+        orders = {index: self._calls[index].order for index in self.changes - completed}
+        lowest = min(filter(None, orders.values()), default=0)
+        return [index for index, order in orders.items() if order <= lowest]
 
     def after_reads_of(self, value: bytes | None, completed: frozenset[int]) -> _Configuration:
-        """Return the configuration after all pending reads of this value."""
-        return _Configuration(value, completed | self._reads.get(value, frozenset()))
+        """Return the configuration after all pending reads and failed swaps that fit this value."""
+        swaps = (swaps for expected, swaps in self._failed_swaps.items() if expected != value)
+        return _Configuration(value, completed.union(self._reads.get(value, ()), *swaps))
 
 
 def _check_key(key: bytes, calls: list[Call], initial: bytes | None) -> None:
@@ -182,7 +203,7 @@ def _find_reachable(
     queue = list(reachable)
     while queue:
         configuration = queue.pop()
-        for index in pending_calls.changes - configuration.completed:
+        for index in pending_calls.next_changes(configuration.completed):
             for value in _possible_values(calls[index], configuration.value):
                 # A call that never ends stays in `completed`, so that it takes effect only once.
                 next_configuration = pending_calls.after_reads_of(

@@ -112,6 +112,30 @@ def test_history_with_few_results_is_undecided() -> None:
         check(history("0- write a; 0- write b; 1-2 read none"))
 
 
+def concurrent_writes(*, is_ordered: bool) -> list[Call]:
+    return [Call(b"k", Write(b"%d" % n), 0, 1, order=n * is_ordered) for n in range(1, 31)]
+
+
+def test_too_many_orders_are_undecided(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.linearizability.checker.MAX_CONFIGURATIONS", 1000)
+    with pytest.raises(Undecided):
+        check(concurrent_writes(is_ordered=False))
+
+
+def test_known_order_decides_concurrent_writes() -> None:
+    failed_swaps = [Call(b"k", Swap(b"%d" % n, b"x", swapped=False), 0, 1) for n in range(30)]
+    calls = [*concurrent_writes(is_ordered=True), *failed_swaps]
+    check([*calls, Call(b"k", Read(b"30"), 2, 3)])
+    with pytest.raises(NotLinearizable):
+        check([*calls, Call(b"k", Read(b"29"), 2, 3)])
+
+
+def test_order_does_not_override_real_time() -> None:
+    writes = [Call(b"k", Write(b"a"), 0, 1, order=2), Call(b"k", Write(b"b"), 2, 3, order=1)]
+    with pytest.raises(NotLinearizable):
+        check([*writes, Call(b"k", Read(b"a"), 4, 5)])
+
+
 def register_history(seed: int, *, stale: bool) -> list[Call]:
     """Return calls on one register. Each takes effect at a random moment while it is pending.
 
