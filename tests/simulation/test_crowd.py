@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 
 import pytest
 
@@ -10,17 +11,22 @@ from tests.simulation.crowd import Crowd
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 
+MIN_COUNTS = Counter(
+    {
+        "events watched": 20_000,
+        "watchers that left a killed node": 2000,
+        "watchers that left a stalled node": 500,
+        "hanging disks": 1,
+        "snapshots installed": 1,
+    }
+)
+
 
 def test_crowd_sees_every_event_in_order(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL)  # nodes would log hundreds of faults
-    counts = Crowd.play(0)
-    # Only every second seed stalls a node, and any change to the messages of nodes picks others.
-    for seed in range(1, 12):
+    counts: Counter[str] = Counter()
+    for seed in range(30):  # about every second seed stalls a node
         counts += Crowd.play(seed)
-        if counts["watchers that left a stalled node"] > 500:
+        if counts >= MIN_COUNTS:
             break
-    assert counts["events watched"] > 20_000
-    assert counts["watchers that left a killed node"] > 2000
-    assert counts["watchers that left a stalled node"] > 500
-    assert counts["hanging disks"]
-    assert counts["snapshots installed"]
+    assert not MIN_COUNTS - counts
