@@ -205,6 +205,18 @@ def test_voter_refuses_pre_votes_while_it_stores_its_vote() -> None:
         assert sent(core, raft.vote_reply, 3)[0].is_granted == is_stored
 
 
+def test_rival_learns_of_a_term_that_is_still_being_written() -> None:
+    core = core_of(1, 2, 3, term=1)
+    core.campaign()
+    settle(core)
+    tell(core, raft.vote_reply, is_pre_vote=True, is_granted=True)
+    assert begin_write(core).hard_state == raft.hard_state(2, 1, 0)
+    tell(core, raft.vote_request, 3, term=1, is_pre_vote=True)
+    output = core.take_output()
+    assert output is not None
+    assert output.messages == [raft.term_notice(3, 1, 2)]
+
+
 @pytest.mark.parametrize(("term", "cause"), [(2, "ELECTION_RESTART"), (3, "ELECTION_TIMEOUT")])
 def test_restarted_leader_claims_only_the_next_term(term: int, cause: str) -> None:
     disk = MemoryDisk()
