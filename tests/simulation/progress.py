@@ -19,7 +19,7 @@ from tests.simulation.world import MS, NoProgress, World
 if TYPE_CHECKING:
     from tests.simulation.scenario import LastingFaults
 
-_ROUNDS = 20
+_ROUNDS = 30
 # About the time that writes and messages take in a healed world.
 _NORMAL_DELAY = 5 * MS
 
