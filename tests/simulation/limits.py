@@ -58,7 +58,7 @@ _SOMETIMES_LOW = {
 }
 """Limits that change no result."""
 
-_VISIBLE = {
+_VISIBLE: dict[str, tuple[int, *tuple[str, ...]]] = {
     "reply_bytes": (1000, "_generated.kv.KV_REPLY_MAX"),
     "leases": (6, "mvcc.leases.LEASES_MAX", "mvcc.snapshot_reader.LEASES_MAX"),
     "keys_per_lease": (2, "mvcc.store.LEASE_KEYS_MAX"),

@@ -13,7 +13,10 @@ from typing import NamedTuple
 
 import pytest
 
+from kvstore._generated import kv
 from tests.simulation.cores import Cores
+from tests.simulation.limits import draw_limits
+from tests.simulation.model_mutants import RANDOM_CALLS
 from tests.simulation.mutants import UNAWARE_LEADERS
 from tests.simulation.scenario import (
     ENTRY_REPLACED_TWICE,
@@ -45,6 +48,7 @@ class Aim(NamedTuple):
 CORES = CoreScenario()
 NODES = NodeScenario(duration=2_000 * MS, fault_interval=200 * MS)
 FEW_CLIENTS = NODES.but(clients=2, read_only_clients=0, local_clients=0, lease_holders=0)
+LOW_LIMITS = draw_limits(random.Random(), share=1.0)  # noqa: S311 (all of them)
 LASTING_FAULTS = LastingFaults(sync_time=250 * MS, round_trip=20 * MS, has_dead_minority=True)
 LASTING_EVENTS = """
     runs with lasting slow disks; runs with lasting slow links; runs with a dead minority
@@ -87,6 +91,16 @@ AIMS = {
         events watched; watches compacted away; leases withdrawn; leases suspended; pages checked;
         revisions compacted away; content comparisons; feature levels raised; clock updates; random
         hints; counts of copies checked
+        """,
+    ),
+    "nodes with random calls at low limits": Aim(
+        RANDOM_CALLS.with_only(new_segment=3, crash=1).but(
+            limits=LOW_LIMITS, low_limit_share=1.0, damage_share=1.0, fault_interval=200 * MS
+        ),
+        f"""
+        commands rejected with code {kv.KV_DENIED}; commands rejected with code {kv.KV_TOO_LARGE};
+        commands rejected with code {kv.KV_BUSY}; stored results checked; leased keys checked;
+        segments replaced; damaged files noticed; recovered logs checked
         """,
     ),
     "nodes with few sessions": Aim(

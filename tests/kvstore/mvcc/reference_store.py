@@ -40,6 +40,8 @@ SORT_FIELDS = ("key", "key_version", "create_revision", "mod_revision", "value")
 """The fields of an item, in the order of the `KV_SORT_*` constants."""
 
 _LOCK_PREFIX = b"__lock/"
+_NO_ITEM = kv.kv_item(b"", b"", 0, 0, 0, 0)
+"""What a comparison sees in a range without keys."""
 
 
 @dataclass(frozen=True)
@@ -187,7 +189,7 @@ class ReferenceStore:
                 holds = all(
                     _holds(item, compare)
                     for compare in txn.compares
-                    for item in items_in(state, space, compare.keys) or [None]
+                    for item in items_in(state, space, compare.keys) or [_NO_ITEM]
                 )
                 replies = self._transact(state, space, txn.success if holds else txn.failure)
                 return TxnDone(seen + 1 if self._events else 0, seen, holds, replies)
@@ -316,13 +318,12 @@ def _named_leases(change: KeyChange) -> set[int]:
     return {change.put.lease} if isinstance(change, commands.command_change_COMMAND_PUT) else set()
 
 
-def _holds(item: kv.kv_item | None, compare: kv.kv_compare) -> bool:
+def _holds(item: kv.kv_item, compare: kv.kv_compare) -> bool:
     if compare.target == kv.KV_TARGET_VALUE:
-        if item is None:
+        if item is _NO_ITEM:
             return False
         sign = (item.value > compare.value) - (item.value < compare.value)
     else:
-        item = item or tombstone(b"", revision=0)
         actual = {
             kv.KV_TARGET_KEY_VERSION: item.key_version,
             kv.KV_TARGET_CREATE_REVISION: item.create_revision,
