@@ -1,7 +1,6 @@
-"""Damage to a node's files, which the node must notice unless it has lost nothing.
+"""Trial restarts on a copy of a node's disk, after a power loss or with a damaged file.
 
-The damage is done to a copy of the disk, because a node that refuses to start would need an
-operator, and the run could not go on.
+They use a copy because a node that refuses to start would need an operator, and the run would end.
 """
 
 from __future__ import annotations
@@ -15,6 +14,24 @@ from kvstore.mvcc.state_machine import StateMachine
 from kvstore.storage.errors import StorageError
 from tests.kvstore.storage.faulty_disk import SECTOR, FaultyDisk
 from tests.simulation.world import World
+
+
+def check_recovery_is_durable(
+    world: World, disk: FaultyDisk, intact: Recovered, recover: Callable[[FaultyDisk], Recovered]
+) -> None:
+    """Check that a power loss takes nothing from a node that has just recovered `intact`.
+
+    The node treats all of it as durable, even if the previous process died before its fsync.
+    """
+    disk = disk.copy()
+    disk.capacity = None
+    disk.lose_power()
+    try:
+        is_same = _has_same_data(recover(disk), intact)
+    except (StorageError, NodeUnavailableError):
+        is_same = False
+    if not is_same:
+        world.report_violation("a node has lost data that it had recovered, in a power loss")
 
 
 def check_damage_is_noticed(
@@ -31,8 +48,7 @@ def check_damage_is_noticed(
         world.counts["damaged files noticed"] += 1
         return
     world.counts["damaged files that were not needed"] += 1
-    base = max(intact.raft_log.base, damaged.raft_log.base)
-    if _stored_data(damaged, base) != _stored_data(intact, base):
+    if not _has_same_data(damaged, intact):
         world.report_violation(f"a node has silently lost data, because {damage}")
 
 
@@ -58,9 +74,14 @@ def _damage_one_file(rng: random.Random, disk: FaultyDisk) -> str:
     return f"{path} was {kind} at offset {offset} of {size}"
 
 
+def _has_same_data(first: Recovered, second: Recovered) -> bool:
+    base = max(first.raft_log.base, second.raft_log.base)
+    return _stored_data(first, base) == _stored_data(second, base)
+
+
 def _stored_data(recovered: Recovered, base: int) -> object:
     log, state = recovered.raft_log, recovered.wal.hard_state
-    entries = list(log.between(base, log.last_index))
+    entries = list(log.between(base, log.last_index)) if base < log.last_index else []
     return state.term, state.vote, log.last_index, entries, content_of(recovered.state_machine)
 
 

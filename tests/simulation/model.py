@@ -112,6 +112,7 @@ class Model:
         self._commit_times = [0] * (scenario.nodes + 1)
         # Node → its commit index and applied index when its cache was last checked
         self._checked: dict[int, tuple[int, int]] = {}
+        self._readers: dict[int, SegmentReader] = {}
 
     # ------------------------------------------------------------------ the log
 
@@ -257,17 +258,28 @@ class Model:
         self._checked[member.id] = position
         self.catch_up(member.core)
         state, hints = self.states[self.summaries[committed].revision], segment.memory.stats[:]
-        reader = SegmentReader(segment.memory, segment.header, clock=lambda: 0, seed=2)
+        reader = self.reader_of(member)
         if reader.applied_revision() > member.replica.state_machine.revision:
             self._world.report_violation(f"{member.id} has published a revision too early")
-        if (age := member.reader().age()) is not None:
+        if (age := reader.age()) is not None:
             self.check_age(member, age)
+        by_lease = reader.is_leased() and self._world.rng.random() < 0.5
+        read = reader.read_under_lease if by_lease else reader.read_serializable
         for namespace, key in member.keys_read:
             cache_key = bytes([len(namespace)]) + namespace + key
-            if hit := reader.read_serializable(cache_key):
+            if hit := read(cache_key):
                 item = state.get((namespace, key))
                 self.expect(member, "cached items", hit.item, item and replace(item, key=cache_key))
         segment.memory.stats[:] = hints  # or else this check would make all keys hot
+
+    def reader_of(self, member: NodeMember) -> SegmentReader:
+        """Return a reader that has followed a node's segment, and remembers its leases and hits."""
+        segment, reader = member.segment, self._readers.get(member.id)
+        assert segment is not None
+        if reader is None or reader.header is not segment.header:
+            reader = SegmentReader(segment.memory, segment.header, clock=member.clock.now, seed=2)
+            self._readers[member.id] = reader
+        return reader
 
 
 def _items(state_machine: StateMachine, namespace: bytes, revision: int) -> list[kv.kv_item]:

@@ -1,6 +1,6 @@
 """Mutants that all nodes share, or that seldom show in a history. Comparing nodes misses them.
 
-They are detected by `model`, `damage` and the checks of each read.
+They are detected by `model`, by `damage`, or by a check of the rule that they break.
 """
 
 from __future__ import annotations
@@ -13,8 +13,9 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.mvcc import log_commands
+from tests.kvstore.storage.faulty_disk import FaultyFile
 from tests.simulation.mutants import mutant, replaces
-from tests.simulation.scenario import NodeScenario
+from tests.simulation.scenario import CoreScenario, NodeScenario
 from tests.simulation.world import MS
 
 # Many random calls, and few faults.
@@ -23,6 +24,10 @@ RANDOM_CALLS = NodeScenario(
     spare_nodes=0, fault_interval=700 * MS, sync_failure=0.0, max_sessions=14,
 )  # fmt: skip
 RESTARTS = RANDOM_CALLS.but(crash=200, fault_interval=100 * MS, downtime=10 * MS, damage_share=1.0)
+# Leaders that are cut off for so long that they need a snapshot.
+LAGGING_LEADERS = RANDOM_CALLS.with_only(isolate_leader=1).but(
+    duration=3_000 * MS, fault_duration=500 * MS, max_log_entries=20, kept_size=0
+)
 
 
 @mutant(RANDOM_CALLS, "wrong cached items")
@@ -89,3 +94,34 @@ def join_round_in_flight(on_read_index: Any, self: Any, *permit: Any) -> Any:
 @replaces("kvstore.storage.recovery.LogReader._handle_damage")
 def end_log_at_damage(*_: Any) -> None:
     """Treat any damage to the log as its end."""
+
+
+@mutant(RESTARTS, "in a power loss")
+@replaces("kvstore.storage.wal.Wal.__init__")
+def recover_without_fsync(start: Any, *log: Any, **options: Any) -> None:
+    """Write the last batch again at startup, but do not sync it."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(FaultyFile, "sync", lambda _: None)
+        start(*log, **options)
+
+
+@mutant(RANDOM_CALLS.but(transfer=100, fault_interval=100 * MS), "by lease", "wrong cached items")
+@replaces("kvstore.hotcache.reader.SegmentReader.is_leased")
+def trust_withdrawn_lease(is_leased: Any, self: Any) -> bool:
+    expiry, _, _ = self.last_lease
+    return bool(self.seconds() < expiry or is_leased(self))
+
+
+@mutant(LAGGING_LEADERS, "rules it out")
+@replaces("kvstore.engine.cluster.replica.proposals.ProposalQueue.drop_covered_by_snapshot")
+def report_snapshot_as_not_executed(drop: Any, self: Any, last: int) -> None:
+    self._reject_in_log(lambda index, _: index <= last, self._view.replaced_error())
+    drop(self, last)
+
+
+@mutant(CoreScenario(check_invariants=False, membership_change=30, kept_entries=0), "the voters")
+@replaces("kvstore.raft.follower.Follower.receive")
+def ignore_members_of_snapshot(receive: Any, self: Any, message: Any) -> None:
+    members = self._state.members
+    receive(self, message)
+    self._state.members = members

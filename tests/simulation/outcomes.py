@@ -7,11 +7,14 @@ Raft paper). So each report must be true when it is made, whatever may happen la
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
+from unittest.mock import patch
 
 from kvstore._generated import kv, raft
 from kvstore.engine.cluster.replica.proposals import ProposedChange
+from kvstore.engine.errors import NodeError
 from kvstore.engine.results import Commit
 from kvstore.mvcc.command_results import ErrorResult, RequestError
 from tests.kvstore.mvcc.reference_store import outcome_of
@@ -70,8 +73,6 @@ class OutcomeChecker:
             if result.executed == kv.KV_EXECUTED_NO:
                 self._counts["rejections checked"] += 1
                 self._rejected[id(change.data)] = change.data
-                if position is not None:
-                    self.check_never_committed(member, position)
             return
         model, origin, outcome = self._world.model, change.command.origin, outcome_of(result.result)
         if position is None:  # the node has answered from the session, as it was at some time
@@ -87,7 +88,24 @@ class OutcomeChecker:
         if not isinstance(result.result, ErrorResult):
             self._check_copies(member, index, result.durable_nodes)
 
-    def check_never_committed(self, member: NodeMember, position: Position) -> None:
+    @contextmanager
+    def checking_rejections(self) -> Iterator[None]:
+        """Check each rejection of an entry, even if its caller has timed out and won't see it.
+
+        Few callers still wait when a snapshot or a later leader settles their entry.
+        """
+        respond = ProposedChange.respond
+
+        def check(change: ProposedChange, result: Commit | NodeError) -> None:
+            _, position = self._entries.get(id(change.data), (b"", None))
+            if position and isinstance(result, NodeError) and result.executed == kv.KV_EXECUTED_NO:
+                self.check_never_committed(position)
+            respond(change, result)
+
+        with patch.object(ProposedChange, "respond", check):
+            yield
+
+    def check_never_committed(self, position: Position) -> None:
         """Check that a committed entry rules out an entry: at its index, or of a later term."""
         self._counts["entries reported as not executed"] += 1
         index, term = position
@@ -95,8 +113,8 @@ class OutcomeChecker:
         committed_term = self._checker.committed_term(last_index) or 0
         if committed_term == term or (committed_term < term and last_index < index):
             self._world.report_violation(
-                f"{member.id} reports entry {index} of term {term} as not executed, but no "
-                "committed entry rules it out"
+                f"entry {index} of term {term} is reported as not executed, but no committed entry "
+                "rules it out"
             )
 
     def _check_copies(self, member: NodeMember, index: int, reported: int) -> None:
