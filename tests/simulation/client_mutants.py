@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from kvstore._generated import kv
 from kvstore.client.base.flow import CHANGE, IDEMPOTENT, Flow
 from kvstore.errors import KvError
-from tests.simulation import applications, lease_programs, watching_programs
 from tests.simulation.mutants import mutant, replaces
-from tests.simulation.programs import WRITERS, ProgramScenario
+from tests.simulation.programs import applications, lease_programs, watching_programs
+from tests.simulation.programs.cluster import WRITERS, ProgramScenario
 from tests.simulation.world import SECOND
 
 _CALLS = "kvstore.client.calls"

@@ -18,7 +18,7 @@ import pytest
 
 from tests.simulation import client_mutants, lease_programs
 from tests.simulation.mutants import MUTANTS
-from tests.simulation.programs import THEMES, Programs, ProgramScenario
+from tests.simulation.programs.cluster import THEMES, Programs, ProgramScenario
 from tests.simulation.world import SECOND, Violation
 
 pytestmark = pytest.mark.never_retried

@@ -20,11 +20,11 @@ from kvstore import errors
 from kvstore._generated import kv
 from kvstore.client.async_store import AsyncStore
 from tests.kvstore import changes as make
-from tests.simulation.ledger import tag_of
-from tests.simulation.virtual_rpc import LARGE_RANGE, ClientHost
+from tests.simulation.programs.ledger import tag_of
+from tests.simulation.programs.virtual_rpc import LARGE_RANGE, ClientHost
 
 if TYPE_CHECKING:
-    from tests.simulation.programs import Programs
+    from tests.simulation.programs.cluster import Programs
 
 Program: TypeAlias = Callable[["Application"], Awaitable[None]]
 

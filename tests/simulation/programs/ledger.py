@@ -15,7 +15,7 @@ from kvstore.errors import KvError
 from tests.kvstore import changes as make
 
 if TYPE_CHECKING:
-    from tests.simulation.programs import Programs
+    from tests.simulation.programs.cluster import Programs
 
 
 @dataclass

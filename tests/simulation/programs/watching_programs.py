@@ -12,7 +12,7 @@ from kvstore._generated import kv
 from kvstore.client.async_txn_and_watch import AsyncWatch
 from kvstore.client.results import Event
 from tests.kvstore import changes as make
-from tests.simulation.applications import KEYS, OUTAGE_ERRORS, Application
+from tests.simulation.programs.applications import KEYS, OUTAGE_ERRORS, Application
 
 ELECTION = "election"
 

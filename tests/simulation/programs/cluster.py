@@ -1,10 +1,4 @@
-"""A simulated cluster whose clients are programs that use the real `AsyncStore`.
-
-    program ─► AsyncStore ─► virtual_rpc ─► KvService ─► forwarder ─► simulated node
-       └──── compares each result with the model, through the `ledger`
-
-The programs are in `applications`, `watching_programs` and `lease_programs`.
-"""
+"""A simulated cluster whose clients are programs, and the scenarios of its runs."""
 
 from __future__ import annotations
 
@@ -21,13 +15,13 @@ from unittest.mock import patch
 from kvstore.client.async_store import AsyncStore
 from kvstore.client.base.settings import Settings
 from tests.kvstore.mvcc.reference_store import Limits
-from tests.simulation import applications, lease_programs, watching_programs
-from tests.simulation.applications import Application, Program
-from tests.simulation.ledger import Ledger
+from tests.simulation.programs import applications, lease_programs, watching_programs
+from tests.simulation.programs.applications import Application, Program
+from tests.simulation.programs.ledger import Ledger
+from tests.simulation.programs.virtual_loop import VirtualLoop
+from tests.simulation.programs.virtual_rpc import ClientHost, ServingMember, virtual_environment
 from tests.simulation.scenario import NodeScenario
 from tests.simulation.store import Nodes
-from tests.simulation.virtual_loop import VirtualLoop
-from tests.simulation.virtual_rpc import ClientHost, ServingMember, virtual_environment
 from tests.simulation.world import MS, RECOVERY_TIMEOUT, SECOND, Violation
 
 WRITERS = (applications.put, applications.transact, applications.update)

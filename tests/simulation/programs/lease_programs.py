@@ -11,8 +11,8 @@ from kvstore import errors
 from kvstore.client.async_leases import AsyncLease
 from kvstore.client.async_locks import AsyncHeldLock
 from tests.kvstore import changes as make
-from tests.simulation.applications import OUTAGE_ERRORS, Application
-from tests.simulation.watching_programs import ELECTION
+from tests.simulation.programs.applications import OUTAGE_ERRORS, Application
+from tests.simulation.programs.watching_programs import ELECTION
 
 _SLOWEST_CLOCK = 0.92
 """The lowest rate of a client's clock, relative to the leader's: see docs/store/consistency.md."""

@@ -35,11 +35,11 @@ from rpcgen_py import DeferredReply, Identity, Peer
 from rpcgen_py.errors import ConnectError, NotSentError, ReplyError, ReplyTimeout
 from rpcgen_py.lowlevel import run_cleanup
 from tests.simulation.nodes import NodeMember
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.simulation.programs.virtual_loop import VirtualLoop
 from tests.simulation.world import MS, SECOND, Activity
 
 if TYPE_CHECKING:
-    from tests.simulation.programs import Programs
+    from tests.simulation.programs.cluster import Programs
 
 LARGE_RANGE = b"large/"
 """Nodes treat prefixes that begin with this as if they had too many keys for one delete."""
