@@ -11,7 +11,6 @@ class SequenceWindow:
 
     def __init__(self, size: int) -> None:
         self._size = size
-        self._mask = (1 << size) - 1
         self._highest = -1
         self._missing = 0  # bit n is set if `_highest - n` has not been received
 
@@ -20,11 +19,9 @@ class SequenceWindow:
         ahead = number - self._highest
         if ahead > 0:
             self._highest = number
-            if ahead >= self._size:
-                self._missing = self._mask - 1  # all numbers below the new highest
-            elif ahead > 1 or self._missing:
-                skipped = (1 << ahead) - 2  # the numbers between the old and new highest
-                self._missing = (self._missing << ahead | skipped) & self._mask
+            shift = min(ahead, self._size)
+            # The numbers between the old and the new highest, from bit 1 on, are missing too.
+            self._missing = (self._missing << shift | (1 << shift) - 2) % (1 << self._size)
             return True
         bit = 1 << -ahead if -ahead < self._size else 0  # 0 if the number is too old
         if not self._missing & bit:
