@@ -73,10 +73,11 @@ def test_repeated_requests_get_one_reply_after_the_write() -> None:
     for _ in range(10):
         tell(core, raft.vote_request)
         tell(core, raft.append, entries=log_of(1))
+        tell(core, raft.heartbeat, 3, term=1)
         output = core.take_output()
         assert output is None or not output.messages
     core.written(1)
-    assert [*map(type, settle(core))] == [raft.vote_reply, raft.append_accepted]
+    assert [*map(type, settle(core))] == [raft.vote_reply, raft.append_accepted, raft.term_notice]
 
 
 def test_candidates_timeout_begins_after_its_write() -> None:
