@@ -136,9 +136,9 @@ def count_ttl_from_reply_to_renewal(
 
 @mutant(LOCKS_AND_COMPACTION, "wrong reports of a loss")
 @replaces(f"{_CALLS}.locks.Candidate._read_key_ahead")
-def read_queue_beyond_loss_of_lock(read: Any, self: Any, runner: Any, _timeout: float) -> Any:
+def read_queue_beyond_loss_of_lock(read: Any, self: Any, runner: Any, _deadline: Any) -> Any:
     """Wait for the whole timeout, when the holder checks its key after a compaction."""
-    return read(self, runner, 10.0)
+    return read(self, runner, runner.deadline_in(10.0))
 
 
 @mutant(LEASES.but(programs=(lease_programs.hold_lock,) * 3), "wrong holders", "wrong fencing")

@@ -19,6 +19,7 @@ from kvstore._generated import kv
 from kvstore.client.base import validation
 from kvstore.client.base.flow import IDEMPOTENT, LINEARIZABLE, Sleep
 from kvstore.client.calls import reads
+from kvstore.client.calls.call_queues import Deadline
 from kvstore.client.calls.changes import Transaction
 from kvstore.client.calls.watch_cursor import POLL_SECONDS, WatchCursor
 from kvstore.errors import (
@@ -86,7 +87,7 @@ class Candidate:
             yield from self._join(runner, timeout)
         while True:
             is_last_check = runner.clock() >= deadline
-            key_ahead = yield from self._read_key_ahead(runner, timeout)
+            key_ahead = yield from self._read_key_ahead(runner, runner.deadline_in(timeout))
             if key_ahead is None:
                 yield from self.keeper.refresh(runner, timeout)
                 self.keeper.checks_expiry = True
@@ -106,14 +107,16 @@ class Candidate:
                     self.keeper.mark_ended()
                     return
                 # The watch has missed changes. Check the key, and begin a new watch from there.
-                yield from self._read_key_ahead(runner, min(timeout, self._check_remaining(runner)))
+                deadline = runner.clock() + min(timeout, self._check_remaining(runner))
+                yield from self._read_key_ahead(runner, Deadline(deadline, is_fixed=True))
             except LeaseNotFoundError:
                 return
             except KvError as error:
-                if self.keeper.remaining(runner.clock()):  # or else the renewal reports the cause
+                # If no time remains, the renewal reports the cause.
+                if remaining := self.keeper.remaining(runner.clock()):
                     runner.report_outage(error)
                 # Pause as after a failed renewal, but not for days: the lease may be revoked.
-                yield Sleep(min(self.keeper.ttl / 10, POLL_SECONDS))
+                yield Sleep(min(self.keeper.ttl / 10, POLL_SECONDS, remaining))
 
     def _check_remaining(self, runner: CallRunner) -> float:
         now = runner.clock()
@@ -135,7 +138,7 @@ class Candidate:
             raise LeaseNotFoundError(f"another client has put {self.key!r}")
         self.revision = item.create_revision
 
-    def _read_key_ahead(self, runner: CallRunner, timeout: float) -> Flow[bytes | None]:
+    def _read_key_ahead(self, runner: CallRunner, deadline: Deadline) -> Flow[bytes | None]:
         """Return the key just ahead in the queue, or None if this candidate is at the front.
 
         Raises `LeaseNotFoundError` if this candidate's key was deleted.
@@ -148,7 +151,7 @@ class Candidate:
             descending=True,
             max_create_revision=self.revision,
         )
-        page = yield from runner.run(reads.page(operation, LINEARIZABLE), timeout)
+        page = yield from runner.run_until(reads.page(operation, LINEARIZABLE), deadline)
         if not page.items or page.items[0].key != self.key:
             self.keeper.mark_ended()
             raise LeaseNotFoundError(f"{self.key!r} was deleted, so the place in the queue is lost")

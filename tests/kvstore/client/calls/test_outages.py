@@ -197,18 +197,21 @@ def test_place_in_queue_survives_outage(cluster: Cluster) -> None:
     driver.close()
 
 
-def test_loss_of_lock_is_reported_in_time_after_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("ttl", [9.0, 15.0, 60.0, 600.0])
+def test_loss_of_lock_is_reported_in_time_after_compaction(
+    ttl: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The holder reads the queue again after a compaction, and the cluster no longer replies."""
     monkeypatch.setitem(ERROR_REPLIES, "compacted", (kv.KV_COMPACTED, 0))
     driver = FakeDriver(["ok", "compacted"], last_outcome="timed_out")
-    runner, keeper = driver.runner(nodes=3), LeaseKeeper(9.0, time_to_stop=TIME_TO_STOP)
+    runner, keeper = driver.runner(nodes=3), LeaseKeeper(ttl, time_to_stop=TIME_TO_STOP)
     candidate = Candidate("jobs", value="", keeper=keeper)
     driver.drive(keeper.grant(runner, runner.deadline_in(5.0)), deadline=inf)
     keeper.checks_expiry = True  # as for the holder
     expiry = driver.now + keeper.time_to_expiry(driver.now)
     driver.drive(candidate.wait_until_lost(runner, timeout=10.0), deadline=inf)
     assert driver.sent[2].procedure == "KV_RANGE"
-    assert driver.now < expiry
+    assert expiry - driver.now == pytest.approx(keeper.time_to_stop, abs=0.1)
 
 
 def test_short_leadership_is_observed(cluster: Cluster, store: Any) -> None:
