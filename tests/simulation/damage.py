@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import patch
 
 from kvstore.engine.cluster.node.recovery import Recovered
 from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError
@@ -16,6 +18,36 @@ from tests.kvstore.storage.faulty_disk import SECTOR, FaultyDisk
 from tests.simulation.world import World
 
 
+class ObservedDisk(FaultyDisk):
+    """A disk that reports when new names have become durable. Its copies report nothing."""
+
+    on_directory_synced: Callable[[], None] | None = None
+
+    def sync_directory(self, directory: Path) -> None:
+        super().sync_directory(directory)
+        if self.on_directory_synced is not None:
+            self.on_directory_synced()
+
+    def copy(self) -> FaultyDisk:
+        with patch.object(self, "on_directory_synced", None):
+            return super().copy()
+
+
+def recover_after_power_loss(
+    world: World, disk: FaultyDisk, recover: Callable[[FaultyDisk], Recovered]
+) -> Recovered | None:
+    """Cut the power of a copy of a disk, and start on it. Return None after a violation."""
+    disk = disk.copy()
+    disk.capacity = None
+    disk.lose_power()
+    world.counts["trial power losses"] += 1
+    try:
+        return recover(disk)
+    except (StorageError, NodeUnavailableError) as error:
+        world.report_violation(f"a node cannot open its directory after a power loss: {error!r}")
+        return None
+
+
 def check_recovery_is_durable(
     world: World, disk: FaultyDisk, intact: Recovered, recover: Callable[[FaultyDisk], Recovered]
 ) -> None:
@@ -23,14 +55,8 @@ def check_recovery_is_durable(
 
     The node treats all of it as durable, even if the previous process died before its fsync.
     """
-    disk = disk.copy()
-    disk.capacity = None
-    disk.lose_power()
-    try:
-        is_same = _has_same_data(recover(disk), intact)
-    except (StorageError, NodeUnavailableError):
-        is_same = False
-    if not is_same:
+    recovered = recover_after_power_loss(world, disk, recover)
+    if recovered is not None and not _has_same_data(recovered, intact):
         world.report_violation("a node has lost data that it had recovered, in a power loss")
 
 

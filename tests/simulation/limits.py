@@ -32,6 +32,7 @@ _SOMETIMES_LOW = {
     "hotcache.key_publisher._MAX_CHANGED": 4,
     "hotcache.key_publisher._CLEAR_BATCH": 2,
     "hotcache.key_publisher._MAX_PREFIXES": 1,
+    "hotcache.key_publisher.WANTED_NS": 30 * MS,
     "mvcc.events.MAX_VERSION_STEPS": 5,
     "mvcc.garbage_collector.MAX_CHANGES_BYTES": 2000,
     "mvcc.keyspace.MAX_RECENT_CHANGES": 2,

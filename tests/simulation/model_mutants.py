@@ -96,7 +96,7 @@ def end_log_at_damage(*_: Any) -> None:
     """Treat any damage to the log as its end."""
 
 
-@mutant(RESTARTS.with_only(failing_sync=1), "in a power loss")
+@mutant(RESTARTS.with_only(failing_sync=1), "a power loss")
 @replaces("kvstore.storage.wal.Wal.__init__")
 def recover_without_fsync(start: Any, *log: Any, **options: Any) -> None:
     """Write the last batch again at startup, but do not sync it."""

@@ -100,7 +100,7 @@ AIMS = {
         f"""
         commands rejected with code {kv.KV_DENIED}; commands rejected with code {kv.KV_TOO_LARGE};
         commands rejected with code {kv.KV_BUSY}; stored results checked; leased keys checked;
-        segments replaced; damaged files noticed; recovered logs checked
+        segments replaced; damaged files noticed; trial power losses; recovered logs checked
         """,
     ),
     "nodes with few sessions": Aim(
