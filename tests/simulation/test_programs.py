@@ -16,8 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation import client_mutants, lease_programs
+from tests.simulation import client_mutants
 from tests.simulation.mutants import MUTANTS
+from tests.simulation.programs import lease_programs
 from tests.simulation.programs.cluster import THEMES, Programs, ProgramScenario
 from tests.simulation.world import SECOND, Violation
 
