@@ -102,13 +102,18 @@ def _damage_one_file(rng: random.Random, disk: FaultyDisk) -> str:
 
 def _has_same_data(first: Recovered, second: Recovered) -> bool:
     base = max(first.raft_log.base, second.raft_log.base)
-    return _stored_data(first, base) == _stored_data(second, base)
+    if _stored_log(first, base) != _stored_log(second, base):
+        return False
+    if first.state_machine.applied_index != second.state_machine.applied_index:
+        # A snapshot may be ahead of the log's commit index. Without it, a node applies these later.
+        return first.wal.hard_state == second.wal.hard_state
+    return content_of(first.state_machine) == content_of(second.state_machine)
 
 
-def _stored_data(recovered: Recovered, base: int) -> object:
+def _stored_log(recovered: Recovered, base: int) -> object:
     log, state = recovered.raft_log, recovered.wal.hard_state
     entries = list(log.between(base, log.last_index)) if base < log.last_index else []
-    return state.term, state.vote, log.last_index, entries, content_of(recovered.state_machine)
+    return state.term, state.vote, log.last_index, entries
 
 
 def content_of(state_machine: StateMachine) -> bytes:
