@@ -41,7 +41,7 @@ SORT_FIELDS = ("key", "key_version", "create_revision", "mod_revision", "value")
 
 _LOCK_PREFIX = b"__lock/"
 _NO_ITEM = kv.kv_item(b"", b"", 0, 0, 0, 0)
-"""What a comparison sees in a range without keys."""
+"""The item that stands in for an empty range in a comparison."""
 
 
 @dataclass(frozen=True)
@@ -286,7 +286,7 @@ class ReferenceStore:
         if after := op.page.after:
             items = [i for i in items if (i.key < after if op.descending else i.key > after)]
         items.sort(key=attrgetter(SORT_FIELDS[op.sort]), reverse=op.descending)
-        found = [
+        selected = [
             replace(item, value=b"") if op.want == kv.KV_WANT_KEYS else item
             for item in items
             if op.min_create_revision <= item.create_revision
@@ -295,14 +295,16 @@ class ReferenceStore:
         ]
         next_page = kv.kv_page(0, b"")
         if op.want == kv.KV_WANT_COUNT:
-            return kv.kv_range_ok(revision, more=False, next=next_page, count=len(found), items=())
-        page = found[: op.limit or None]
+            return kv.kv_range_ok(
+                revision, more=False, next=next_page, count=len(selected), items=()
+            )
+        page = selected[: op.limit or None]
         while len(page) > 1 and size_of(page) > self.limits.reply_bytes:
             page.pop()
-        has_more = len(page) < len(found)
+        has_more = len(page) < len(selected)
         if has_more and op.sort == kv.KV_SORT_KEY:
             keys = [item.key for item in items]
-            next_page = kv.kv_page(revision, keys[keys.index(found[len(page)].key) - 1])
+            next_page = kv.kv_page(revision, keys[keys.index(selected[len(page)].key) - 1])
         return kv.kv_range_ok(revision, has_more, next_page, 0, tuple(page))
 
 

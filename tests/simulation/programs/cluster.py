@@ -72,7 +72,7 @@ class ProgramScenario(NodeScenario):
     """The settings of a run with programs. Ticks are as long as the client's pauses assume."""
 
     programs: tuple[Program, ...] = WRITERS
-    """What each application runs, all at the same time."""
+    """The programs that each application runs concurrently."""
     applications: int = 2
     namespace: bytes = b""
     # The mean pause between two runs of a program in seconds, and the share that is cancelled
