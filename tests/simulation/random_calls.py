@@ -251,9 +251,9 @@ class RandomCalls:
             self._read_leases(node, namespace)
             self._read_namespaces(node)
             revision = op.page.revision or op.revision or state_machine.revision
-            error, key = _error_of_read(state_machine, revision), rng.choice(self._keys)
+            error = _error_of_read(state_machine, revision)
+            self._read_key(node, namespace, revision)
             try:
-                item = state_machine.get(namespace, key, revision)
                 range_read = state_machine.range(namespace, op)
                 model.expect(node, "errors", 0, error)
                 while not error and not range_read.step(rng.choice((1, 3, 20))):
@@ -265,11 +265,21 @@ class RandomCalls:
             if error:
                 return
             page, store = range_read.result(), model.reference.store
-            model.expect(node, "items", item, store.states[revision].get((namespace, key)))
             model.expect(node, "pages", page, store.read(namespace, op, revision))
             if not page.next.revision:
                 return
             op = replace(op, page=page.next)
+
+    def _read_key(self, node: NodeMember, namespace: bytes, revision: int) -> None:
+        """Get a key at a revision, which may be compacted or lie in the future."""
+        state_machine, key = node.replica.state_machine, self._rng.choice(self._keys)
+        actual: kv.kv_item | int | None
+        try:
+            actual = state_machine.get(namespace, key, revision)
+        except RequestError as error:
+            actual = error.code
+        code, states = _error_of_read(state_machine, revision), self._model.states
+        self._model.expect(node, "items", actual, code or states[revision].get((namespace, key)))
 
     def _read_at_once(self, node: NodeMember) -> None:
         """Sometimes read before a node has applied all of a new commit, which takes no time."""
