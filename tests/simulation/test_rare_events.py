@@ -70,6 +70,12 @@ AIMS = {
     "cores with an entry that is replaced twice": Aim(
         ENTRY_REPLACED_TWICE, "writes replaced and restored"
     ),
+    "cores with late outputs": Aim(
+        CORES.with_only(campaign=1).but(
+            immediate_output_share=0.0, pre_vote=False, check_quorum=False, fault_interval=20 * MS
+        ),
+        "commits that appeared in a later term",
+    ),
     "cores with changing members": Aim(
         CORES.with_only(membership_change=1).but(nodes=2, min_voters=1, fault_interval=10 * MS),
         "leaders that were removed; groups of one voter",
