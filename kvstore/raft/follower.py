@@ -46,9 +46,11 @@ class Follower:
 
     def receive(self, message: Message) -> None:
         """Handle a message of this term."""
-        if message.from_ != self.leader or not isinstance(message, FromLeader):
-            return
         state = self._state
+        if message.from_ != self.leader or not isinstance(message, FromLeader):
+            if isinstance(message, raft.commit_notice):  # a candidate may send it, too
+                state.log.commit_if_present(message.commit, message.commit_term)
+            return
         match message:
             case raft.append():
                 self.elapsed = 0
@@ -58,8 +60,6 @@ class Follower:
                 state.commit_accepted(message.commit)
                 # The reply only denies a later term. No crash can undo that, so it need not wait.
                 state.outbox.append(raft.heartbeat_reply(*self._header, message.round))
-            case raft.commit_notice():
-                state.log.commit_if_present(message.commit, message.commit_term)
             case raft.read_reply():
                 state.permits.append(ReadPermit(message.read_id, message.index))
             case raft.install_snapshot():

@@ -11,7 +11,8 @@ rules have to keep a leader or candidate within one change of the newest one in 
 - A node starts no election until it has applied all committed changes (`State.may_campaign`).
 
 Two more keep elections possible while nodes disagree about the members: a node votes even if it
-does not think of itself as a voter, and tells the candidate what is committed (`election`).
+does not think of itself as a voter, and it and the candidate tell each other what is committed
+(`election`).
 """
 
 from __future__ import annotations

@@ -175,6 +175,16 @@ def leader_hands_over_to_a_new_voter() -> int:
     return group(1, 2, learners=(3,)).explore(*actions, slow=[3])
 
 
+@explored
+def learner_has_the_best_log_and_misses_its_promotion() -> int:
+    scene = group(1, 2, learners=(3,))
+    scene.play(change(1, ADD, 3), reach=[2, 3])
+    scene.play(put(1), reach=[3])
+    scene.play((1, "receive", raft.append_accepted(1, 2, term=2, index=3)))
+    scene.play((2, "receive", raft.commit_notice(2, 1, term=2, commit=3, commit_term=2)))
+    return scene.explore(timeout(2), timeout(3), (3, "restart"), slow=[3], down=[1])
+
+
 @pytest.mark.parametrize("explore", SCENES)
 def test_every_order_is_safe(explore: Callable[[], int]) -> None:
     assert explore() > 100

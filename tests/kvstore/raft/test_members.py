@@ -185,6 +185,38 @@ def test_refusal_names_the_commit() -> None:
     assert (reply.is_granted, reply.commit, reply.commit_term) == (False, 2, 1)
 
 
+@pytest.mark.parametrize(
+    ("is_granted", "voters_commit", "is_sent"),
+    [(False, 0, True), (False, 1, False), (True, 0, False)],
+)
+def test_refused_candidate_names_the_commit(
+    is_granted: bool, voters_commit: int, is_sent: bool
+) -> None:
+    core = core_of(1, 2, 3, 4, entries=log_of(1, 1), term=1)
+    tell(core, raft.heartbeat, commit=1)
+    core.campaign()
+    tell(core, raft.vote_reply, 4, is_pre_vote=True, is_granted=is_granted, commit=voters_commit)
+    notices = [raft.commit_notice(4, 1, term=1, commit=1, commit_term=1)]
+    assert sent(core, raft.commit_notice, 4) == notices * is_sent
+
+
+@pytest.mark.parametrize("is_candidate", [False, True])
+@pytest.mark.parametrize(
+    ("term", "commit", "commit_term", "expected"),
+    [(3, 2, 2, 2), (3, 2, 1, 0), (3, 4, 2, 0), (2, 2, 2, 0)],
+    ids=["same entry", "another entry", "missing entry", "earlier term"],
+)
+def test_commit_notice_counts_from_any_node(
+    is_candidate: bool, term: int, commit: int, commit_term: int, expected: int
+) -> None:
+    core = core_of(1, 2, 3, entries=log_of(1, 2, 2), term=3)
+    if is_candidate:
+        core.campaign()
+    role = core.role
+    tell(core, raft.commit_notice, term=term, commit=commit, commit_term=commit_term)
+    assert (core.state.log.committed, core.role, core.leader) == (expected, role, 0)
+
+
 def test_request_to_take_over_expires() -> None:
     core = core_of(1, 2, 3, term=1)
     tell(core, raft.append, commit=1, entries=(change_at(1),))
