@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from kvstore._generated import raft
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.members import members_of
 from tests.simulation.world import MS, NoProgress, World
@@ -35,6 +36,48 @@ def progress_bound(election_timeout: int, sync_time: int, round_trip: int) -> in
     return _ROUNDS * 2 * (election_timeout + sync_time + round_trip)
 
 
+def agreed_voters(world: World) -> tuple[int, ...]:
+    """Return the newest voters if all of them know it and no change is pending, else ()."""
+    states = {node.id: node.core.state for node in world.nodes.values() if node.up}
+    if not states:
+        return ()
+    members = max(states.values(), key=lambda state: state.members_known_to).members
+    is_agreed = all(
+        state is not None
+        and state.members == members
+        and not state.log.member_changes(state.members_known_to, state.log.last_index)
+        for state in map(states.get, members.voters)
+    )
+    return tuple(members.voters) if is_agreed else ()
+
+
+def require(
+    world: World,
+    what: str,
+    condition: Callable[[], object],
+    request: Callable[[Any], object],
+    bound: int,
+    interval: int,
+) -> None:
+    """Wait up to `bound` for a condition, and send the leader a request every `interval`."""
+    events = world.events
+    start = next_request = events.now
+
+    def is_met() -> bool:
+        nonlocal next_request
+        if events.now >= next_request and (leader := world.leader()) is not None:
+            next_request = events.now + interval
+            with suppress(RequestError):
+                request(leader)
+        return bool(condition())
+
+    try:
+        world.wait_until(is_met, bound)
+    except NoProgress:
+        raise NoProgress(f"no {what}, within {bound // MS} ms") from None
+    world.note(f"{what}, after {(events.now - start) / bound:.0%} of the bound")
+
+
 class ProgressChecker:
     """The last phase of a run with lasting faults. All other faults have healed."""
 
@@ -53,7 +96,7 @@ class ProgressChecker:
         self._slow_down()
         if faults.has_dead_minority:
             # Until then, a minority of one configuration may be a majority of another.
-            self._require("agreement on the members", self._agreed_voters)
+            self._require("agreement on the members", partial(agreed_voters, world))
             self._kill_minority()
         if (leader := world.leader()) is not None:
             leader.stop()
@@ -75,23 +118,9 @@ class ProgressChecker:
         world.counts["runs with lasting slow disks"] = int(faults.sync_time > 0)
         world.counts["runs with lasting slow links"] = int(faults.round_trip > 0)
 
-    def _agreed_voters(self) -> tuple[int, ...]:
-        """Return the newest voters if all of them know it and no change is pending, else ()."""
-        states = {node.id: node.core.state for node in self._world.nodes.values() if node.up}
-        if not states:
-            return ()
-        members = max(states.values(), key=lambda state: state.members_known_to).members
-        is_agreed = all(
-            state is not None
-            and state.members == members
-            and not state.log.member_changes(state.members_known_to, state.log.last_index)
-            for state in map(states.get, members.voters)
-        )
-        return tuple(members.voters) if is_agreed else ()
-
     def _kill_minority(self) -> None:
         """Stop as many voters as the cluster can tolerate, starting with the leader."""
-        world, voters = self._world, list(self._agreed_voters())
+        world, voters = self._world, list(agreed_voters(self._world))
         world.rng.shuffle(voters)
         voters.sort(key=lambda node: not world.nodes[node].is_leader)
         for node in voters[: (len(voters) - 1) // 2]:
@@ -105,7 +134,7 @@ class ProgressChecker:
 
         def request(leader: Any) -> None:
             if member.id not in members_of(leader.members):
-                world.operators.add_learner(leader, member.id)
+                world.operators.request_change(leader, raft.CONF_CHANGE_ADD_LEARNER_NODE, member.id)
             else:
                 world.start(member.id)
 
@@ -122,24 +151,10 @@ class ProgressChecker:
         condition: Callable[[], object],
         request: Callable[[Any], object] = lambda _: None,
     ) -> None:
-        """Wait for a condition. Meanwhile, send the leader a request every few timeouts."""
-        world, events = self._world, self._world.events
-        start = next_request = events.now
-
-        def is_met() -> bool:
-            nonlocal next_request
-            if events.now >= next_request and (leader := world.leader()) is not None:
-                next_request = events.now + self._timeout + self._faults.sync_time
-                with suppress(RequestError):
-                    request(leader)
-            return bool(condition())
-
-        try:
-            world.wait_until(is_met, self._bound)
-        except NoProgress:
-            message = f"no {what} within {self._bound // MS} ms, with {self._faults}"
-            raise NoProgress(message) from None
-        world.note(f"{what} after {(events.now - start) / self._bound:.0%} of the bound")
+        interval = self._timeout + self._faults.sync_time
+        require(
+            self._world, f"{what} despite {self._faults}", condition, request, self._bound, interval
+        )
 
     def _heal(self) -> None:
         world = self._world

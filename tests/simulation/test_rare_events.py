@@ -17,8 +17,9 @@ from kvstore._generated import kv
 from tests.simulation.cores import Cores
 from tests.simulation.limits import draw_limits
 from tests.simulation.model_mutants import RANDOM_CALLS
-from tests.simulation.mutants import UNAWARE_LEADERS
+from tests.simulation.mutants import DEATHS, OVERTAKEN_CHANGES, UNAWARE_LEADERS
 from tests.simulation.scenario import (
+    ELECTIONS_DURING_LEASES,
     ENTRY_REPLACED_TWICE,
     FAULT_KINDS,
     CoreScenario,
@@ -53,6 +54,7 @@ LASTING_FAULTS = LastingFaults(sync_time=250 * MS, round_trip=20 * MS, has_dead_
 LASTING_EVENTS = """
     runs with lasting slow disks; runs with lasting slow links; runs with a dead minority
 """
+DEATH_EVENTS = "deaths during an addition; deaths during a promotion; deaths during a removal"
 
 AIMS = {
     "cores with all faults": Aim(
@@ -83,6 +85,8 @@ AIMS = {
     "cores with lasting faults": Aim(
         CORES.but(membership_change=0, lasting_faults=LASTING_FAULTS), LASTING_EVENTS
     ),
+    "cores that die": Aim(DEATHS, DEATH_EVENTS),
+    "cores with overtaken changes": Aim(OVERTAKEN_CHANGES, "changes overtaken by a snapshot"),
     "nodes with all clients": Aim(
         NODES.with_only(transfer=1, pause=1, partition=1, stall=1).but(
             duration=3_500 * MS, random_writers=2, hint_share=0.3, max_log_entries=40, kept_size=0
@@ -158,6 +162,21 @@ AIMS = {
         faults after a committed membership change
         """,
     ),
+    "nodes that die": Aim(FEW_CLIENTS.but(duration=0, death_rounds=4), DEATH_EVENTS),
+    "nodes with overtaken changes": Aim(
+        FEW_CLIENTS.with_only(membership_change=1).but(
+            nodes=5, overtaking_share=1.0, max_log_entries=40, kept_size=0, blackout_share=0.0,
+            duration=1_000 * MS, fault_interval=100 * MS,
+        ),
+        "changes overtaken by a snapshot",
+    ),
+    "nodes with elections during leases": Aim(
+        ELECTIONS_DURING_LEASES.but(duration=1_000 * MS),
+        """
+        elections during a read lease; restarts during a read lease; late messages during a read
+        lease
+        """,
+    ),
     "nodes with weak leaders": Aim(
         FEW_CLIENTS.but(nodes=5, weak_leader_share=0.4, filler_timeout=1000 * MS), "weak leaders"
     ),
@@ -193,5 +212,12 @@ def test_events_are_reached_without_violations(aim: Aim, caplog: pytest.LogCaptu
 def test_random_scenarios_have_every_fault() -> None:
     rng = random.Random(0)  # noqa: S311 (must be repeatable)
     scenarios = [world.draw(rng) for world in (Cores, Nodes) for _ in range(500)]
-    for setting in (*FAULT_KINDS, "trigger_share", "weak_leader_share", "lasting_faults"):
+    others = (
+        "trigger_share",
+        "weak_leader_share",
+        "overtaking_share",
+        "death_rounds",
+        "lasting_faults",
+    )
+    for setting in (*FAULT_KINDS, *others):
         assert any(getattr(scenario, setting) for scenario in scenarios), setting

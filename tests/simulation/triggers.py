@@ -35,6 +35,8 @@ class Triggers:
             return
         if scenario.weak_leader_share and _is_elected(node, output):
             self._weaken(node)
+        if scenario.overtaking_share and _has_conf_change(output.to_apply):
+            self._overtake(node)
         if not scenario.trigger_share:
             return
         for event, target, factor in _events_of(node, output):
@@ -43,6 +45,17 @@ class Triggers:
                 world.note(f"{event} triggers a fault of {target}")
                 delay = self._rng.choice((0, self._rng.randrange(_MAX_DELAY)))
                 world.faults.aim_at(world.nodes[target], delay)
+
+    def _overtake(self, node: Any) -> None:
+        """Sometimes let a snapshot overtake a follower's change, if the others are a majority."""
+        world = self._world
+        if (
+            node.core.leader not in {0, node.id}
+            and len({*node.members.voters} - {node.id}) > 1
+            and not any(other.is_applying_held for other in world.nodes.values())
+            and self._rng.random() < world.scenario.overtaking_share
+        ):
+            world.run_activity(world.faults.overtake_change(node))
 
     def _weaken(self, leader: Any) -> None:
         """Let a new leader soon reach only one node, so that its entries stay on a minority."""
