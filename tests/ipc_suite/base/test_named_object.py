@@ -321,6 +321,12 @@ def test_removed_persistent_table_is_never_unpickled_empty(name: str) -> None:
             pickle.loads(pickled)  # noqa: S301 (from this test)
 
 
+@pytest.mark.parametrize("size", [0, -1])
+def test_empty_segment_is_rejected(name: str, size: int) -> None:
+    with pytest.raises(ValueError, match=f"^size={size}: must be at least 1$"):
+        SystemVSegment(name, size)
+
+
 @needs_sysv_ipc
 def test_persistent_segment_can_be_created_again_after_ipcrm(name: str) -> None:
     import sysv_ipc
