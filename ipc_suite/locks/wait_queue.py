@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from ipc_suite.base import futex
+from ipc_suite.base.timeouts import normalize_timeout
 from ipc_suite.errors import ClosedError, IpcTimeout
 from ipc_suite.locks.mutex import (
     LOCK_SIZE,
@@ -89,6 +90,7 @@ class WaitQueue:
         Raises `IpcTimeout` after `timeout` seconds, and `RuntimeError` if this thread would wait
         for itself. With `task_slots`, do not wait, but only free the slot in that list at the end.
         """
+        timeout = normalize_timeout(timeout)
         deadline = None if timeout is None else time.monotonic() + timeout
         # `_enter` fills this list. A return value would be lost if a signal handler raised.
         own_slots = [] if task_slots is None else task_slots
@@ -142,7 +144,7 @@ class WaitQueue:
 
         block.enter_context(self.enqueue(tag, task_slots=own_slots))
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(normalize_timeout(timeout)):
                 await line.wait(block, own_slots, advance, self._asleep.__getitem__)
         except TimeoutError:
             raise IpcTimeout(f"{self._name}: timed out waiting to acquire it") from None
