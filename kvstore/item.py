@@ -45,6 +45,12 @@ class Item(Struct, frozen=True, gc=False):
         return json.loads(self.value)
 
 
+def quote_key(key: bytes) -> str:
+    """Return a key in quotes for a message, truncated if it is long."""
+    text = key[:64].decode(errors="backslashreplace")
+    return f"{text!r}..." if len(key) > 64 else repr(text)
+
+
 def to_int64(number: int) -> int:
     """Return a lease's id as comparisons and etcd see it: as a signed number of 64 bits."""
     return number - (1 << 64) if number >> 63 == 1 else number

@@ -46,7 +46,7 @@ def test_conflict_leaves_no_lease(store: Any, name: str) -> None:
     with store.lease(600) as lease:
         revision = store.put(name, "first", if_revision=0, lease=lease).revision
         assert store.get(name).lease == lease.id
-        with pytest.raises(ConflictError, match="the key exists"):
+        with pytest.raises(ConflictError, match=f"the key '{name}' exists"):
             store.put(name, "second", if_revision=0, ttl=4321)
         assert 4321 not in {info.granted_ttl for info in store.leases()}
         store.put(name, "third", if_revision=revision, ttl=4321)
