@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
 import pytest
@@ -59,3 +59,22 @@ async def test_waiting_clients_leave_stalled_follower(cluster: ApiCluster, fault
                 assert fetch(http_port, "/readyz")[0] == 503
                 await awaited_lock.release()
     assert within(30, lambda: fetch(http_port, "/readyz")[0] == 200)
+
+
+def test_restarted_node_is_ready_once_it_has_caught_up(cluster: ApiCluster) -> None:
+    number = cluster.followers()[0]
+    node, others = cluster.nodes[number], cluster.others(number)
+    http_port = int(cluster.endpoints[number - 1].split(":")[1])
+    node.stop()
+    with kvstore.connect(cluster.servers_of(others), timeout=60) as store:
+        for _ in range(4):  # more than the leader sends before the first acknowledgment
+            store.put("missed", bytes(SEGMENT_SIZE // 2))
+    with ExitStack() as fault:
+        # The node needs its disk to start, but must not catch up before that hangs.
+        with cluster.nodes[others[0]].paused(), cluster.nodes[others[1]].paused():
+            node.start()
+            fault.enter_context(disk_fault(HANGS, node))
+        assert within(60, lambda: node.status().leader.id)
+        assert fetch(http_port, "/readyz")[0] == fetch(http_port, "/health")[0] == 503
+        assert fetch(http_port, "/health?serializable=true")[0] == 200
+    assert within(60, lambda: fetch(http_port, "/readyz")[0] == 200)

@@ -44,6 +44,10 @@ async def test_livez_and_readyz_differ() -> None:
         assert await get(port, "/readyz") == (503, "waiting for node 2\n")
         health.set_serving(node)
         assert await get(port, "/readyz?verbose") == (200, "ok\n")
+        health.is_catching_up = True
+        assert await get(port, "/livez") == (200, "ok\n")
+        reason = "behind the other nodes: catching up after its start\n"
+        assert await get(port, "/readyz") == (503, reason)
         node.leader_id, node.unreachable = None, {2, 3}
         assert await get(port, "/livez") == (200, "ok\n")
         assert await get(port, "/readyz") == (503, "no leader; cannot reach node 2, 3\n")
