@@ -15,6 +15,7 @@ import pytest
 import kvstore
 from kvstore import errors
 from kvstore.client.admin import Admin
+from kvstore.config import CLAIMED_MARKER, REMOVED_MARKER
 from tests.kvstore.cluster import READY_WITHIN, Cluster, Kvd, fetch, kvctl, within
 from tests.support.environment.network_namespaces import command
 from tests.support.environment.ports import free_ports
@@ -350,6 +351,22 @@ def check_removal_is_reported(node: Kvd, port: int) -> None:
     assert (code, error.count("\n")) == (4, 1)  # systemd does not restart on exit code 4
     assert REMOVAL_MESSAGE in error
     assert f": keep its data directory {node.directory}" in error  # no "stop it" this time
+
+
+def test_new_member_on_old_directory_names_its_owner(tmp_path: Path) -> None:
+    with Kvd(tmp_path, "--id=3"):
+        pass
+    new_member = Kvd(tmp_path, "--id=4")
+    (tmp_path / CLAIMED_MARKER).touch()
+    assert "written by node 3 " in new_member.run_to_exit()[1]
+    (tmp_path / CLAIMED_MARKER).rename(tmp_path / REMOVED_MARKER)
+    code, error = new_member.run_to_exit()
+    assert code == 4
+    assert f"node 3, which {REMOVAL_MESSAGE}" in error
+    assert "an empty --data-dir" in error
+    for segment in (tmp_path / "wal").glob("*.wal"):
+        segment.write_bytes(b"damaged" * 100)
+    assert f"a node that {REMOVAL_MESSAGE}" in new_member.run_to_exit()[1]
 
 
 @pytest.mark.slow
