@@ -30,7 +30,7 @@ from kvstore.cli.base.output import (
 )
 from kvstore.cli.commands.nodes import VERBOSE_COLUMNS, describe_node
 from kvstore.client.base.members import is_local
-from kvstore.local_cluster.directory import ClusterDirectory, default_directory
+from kvstore.local_cluster.directory import ClusterDirectory, default_directory, select_nodes
 from kvstore.local_cluster.errors import ClusterError, ClusterMismatchError
 from rpcgen_py import parse_address
 from rpcgen_py.cmdline import add_option, digits_in, output_path
@@ -55,7 +55,7 @@ def configure_cluster(parser: CommandParser) -> None:
         {
             "start": (run_cluster_start, "start the nodes, and wait for a leader"),
             "status": (run_cluster_status, "show the state of each node"),
-            "stop": (run_cluster_stop, "stop the nodes, but keep their data"),
+            "stop": (run_cluster_stop, "stop all or some nodes, but keep their data"),
             "wipe": (run_cluster_wipe, "stop the nodes and delete their data"),
             "logs": (run_cluster_logs, "print the nodes' logs"),
         }
@@ -104,6 +104,10 @@ def configure_cluster(parser: CommandParser) -> None:
         "too."
     )
     add_option(commands["status"], "-v, --verbose", "add columns such as sizes and latency")
+    commands["stop"].add_argument(
+        "node", metavar="NODE", type=positive, nargs="*", help="stop only these nodes"
+    )
+    commands["stop"].examples = ("kvctl cluster stop", "kvctl cluster stop 2")
     add_yes_option(commands["wipe"])
     commands["wipe"].examples = ("kvctl cluster wipe", "kvctl cluster wipe --yes")
     commands["logs"].add_argument(
@@ -219,11 +223,15 @@ def _state_as_json(state: NodeState) -> dict[str, Any]:
     return fields | {"error": state.error}
 
 
-def run_cluster_stop(options: argparse.Namespace) -> None:
-    """Stop the nodes."""
+def run_cluster_stop(options: argparse.Namespace) -> ExitCode:
+    """Stop the named nodes, or all of them."""
     from kvstore.local_cluster import cluster
 
-    cluster.stop(_directory(options), print_message)
+    try:
+        cluster.stop(_directory(options), print_message, options.node)
+    except ClusterMismatchError as error:
+        return print_failure(error, ExitCode.USAGE)
+    return ExitCode.SUCCESS
 
 
 def run_cluster_wipe(options: argparse.Namespace) -> ExitCode:
@@ -273,11 +281,10 @@ def _may_be_other_cluster(options: argparse.Namespace, directory: ClusterDirecto
 
 def run_cluster_logs(options: argparse.Namespace) -> ExitCode:
     """Print the end of the nodes' logs and, with `--follow`, new lines."""
-    nodes = _directory(options).nodes()
-    selected = [node for node in nodes if not options.node or node.id in options.node]
-    unknown = set(options.node) - {node.id for node in nodes}
-    if unknown:
-        return print_failure(f"node {min(unknown)} does not exist", ExitCode.USAGE)
+    try:
+        selected = select_nodes(_directory(options).nodes(), options.node)
+    except ClusterMismatchError as error:
+        return print_failure(error, ExitCode.USAGE)
     offsets = {}
     for node in selected:
         text, offsets[node] = node.read_log(-TAIL_BYTES)
