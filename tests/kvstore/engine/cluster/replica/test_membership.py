@@ -171,12 +171,20 @@ def test_successor_is_the_best_voter(states: str, requested: int, successor: int
 
 
 @pytest.mark.parametrize(
-    ("states", "requested"), [("V", 0), ("Vv", 0), ("Vv", 2), ("VL", 2), ("V", 7)]
+    ("states", "requested", "code"),
+    [
+        ("V", 0, kv.KV_INVALID),
+        ("VL", 0, kv.KV_INVALID),
+        ("VL", 2, kv.KV_INVALID),
+        ("V", 7, kv.KV_INVALID),
+        ("Vv", 0, kv.KV_BUSY),  # the same request may succeed later
+        ("Vv", 2, kv.KV_BUSY),
+    ],
 )
-def test_impossible_successor_is_rejected(states: str, requested: int) -> None:
+def test_impossible_successor_is_rejected(states: str, requested: int, code: int) -> None:
     with pytest.raises(NodeError) as error:
         membership(states).successor(requested)
-    assert error.value.code == kv.KV_INVALID
+    assert error.value.code == code
 
 
 DIRECTORY_ID = bytes(range(16))
