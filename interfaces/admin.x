@@ -53,7 +53,7 @@ struct admin_member {
     /* True if the leader (or the replying node, if there is no leader) has heard from the member
        within an election timeout. */
     bool reachable;
-    /* Highest log index that the leader knows the member has persisted. 0 if there is no leader. */
+    /* Highest log index that the leader knows the member has persisted. 0 if it is unknown. */
     unsigned hyper match_index;
 };
 

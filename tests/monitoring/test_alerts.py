@@ -86,6 +86,8 @@ SCENARIOS: dict[str, tuple[dict[str, str], set[str]]] = {
             f'kvd_member_reachable{{{A},node="5"}}': "1x40",
             f'kvd_member_voter{{{A},node="4"}}': "1x40",
             f'kvd_member_voter{{{A},node="5"}}': "1x40",
+            f'kvd_member_behind_entries{{{A},node="4"}}': "5x40",
+            f'kvd_member_behind_entries{{{A},node="5"}}': "5x40",
         },
         {"KvdMemberUnreachable"},
     ),
@@ -119,6 +121,17 @@ SCENARIOS: dict[str, tuple[dict[str, str], set[str]]] = {
     "a reachable follower stores nothing": (
         {f'kvd_member_behind_entries{{{A},node="2"}}': "0x10 1+2x29"},
         {"KvdFollowerBehind"},
+    ),
+    "a reachable follower has acknowledged nothing to the new leader": (
+        {f'kvd_member_behind_entries{{{A},node="2"}}': "0x10"},
+        {"KvdFollowerBehind"},
+    ),
+    "the lag of a dead leader is unknown": (
+        {
+            f'kvd_member_behind_entries{{{A},node="2"}}': "0x10",
+            f'kvd_member_reachable{{{A},node="2"}}': "1x10 0x29",
+        },
+        {"KvdMemberUnreachable", "KvdOneFailureFromOutage"},
     ),
     "a follower's lag varies under load": (
         {f'kvd_member_behind_entries{{{A},node="2"}}': "0 3 9 40 " * 10},

@@ -134,7 +134,9 @@ class NodeMetrics(Collector):
         yield voters
         if replica is not None and engine.is_leader:
             for member in members:
-                lag.add_metric((str(member.id),), max(replica.commit_index - member.match_index, 0))
+                if member.match_index:  # or else the lag is unknown, and has no sample
+                    entries = max(replica.commit_index - member.match_index, 0)
+                    lag.add_metric((str(member.id),), entries)
             yield lag
 
     def _memory(self) -> Iterator[Metric]:
