@@ -7,7 +7,7 @@ import os
 import sys
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from kvstore.cli.base.exit_codes import ExitCode, describe_error, exit_code_for
 from kvstore.cli.base.output import print_message
@@ -386,18 +386,19 @@ def with_short_timeout(options: argparse.Namespace, servers: Sequence[str]) -> a
 
 
 def query_each_server(
-    options: argparse.Namespace, query: Callable[[str, LowLevelStore], T]
-) -> tuple[list[T], ExitCode]:
-    """Return the results of `query` for all servers, and the exit code. Print the errors.
+    options: argparse.Namespace, query: Callable[[str, LowLevelStore], dict[str, Any]]
+) -> tuple[list[dict[str, Any]], ExitCode]:
+    """Return a row from `query` for each server, and the exit code. Print the errors.
 
-    The exit code is that of the last error.
+    Each row gets the field `error`. If that is not empty, the only other field is `server`. The
+    exit code is that of the last error.
     """
     code = ExitCode.SUCCESS
-    results: list[T] = []
+    rows: list[dict[str, Any]] = []
     servers = selected_servers(options)
     server_options = with_short_timeout(options, servers)
 
-    def query_server(address: str) -> T | KvError:
+    def query_server(address: str) -> dict[str, Any] | KvError:
         try:
             with open_store(server_options, address) as store:
                 return query(address, store)
@@ -407,9 +408,10 @@ def query_each_server(
     for address, result in zip(servers, query_all(servers, query_server), strict=True):
         if isinstance(result, KvError):
             code = print_error(address, result, options)
+            rows.append({"server": address, "error": describe_error(result, options)})
         else:
-            results.append(result)
-    return results, code
+            rows.append(result | {"error": ""})
+    return rows, code
 
 
 def print_error(address: str, error: KvError, options: argparse.Namespace) -> ExitCode:

@@ -151,7 +151,7 @@ def print_node_results(results: list[dict[str, Any]], output: str, columns: Sequ
     """Print a table with a row for each node, or all their fields as JSON."""
     if output == "json":
         write_json(results)
-    elif results:
+    else:
         write_columns(columns, results)
 
 

@@ -108,9 +108,14 @@ def run_status(options: argparse.Namespace) -> ExitCode:
         needs_changes = options.verbose or options.output == "json"
         return fields | {"changes": _read_changes(options, address) if needs_changes else None}
 
-    nodes, code = query_each_server(options, query)
+    rows, code = query_each_server(options, query)
+    nodes = [row for row in rows if not row["error"]]
+    ids = {member["address"]: member["node_id"] for node in nodes for member in node["members"]}
+    for row in rows:
+        if row["error"]:
+            row |= {"node_id": ids.get(row["server"]), "role": "unknown"}
     columns = VERBOSE_COLUMNS if options.verbose else _COLUMNS
-    print_node_results(nodes, options.output, columns)
+    print_node_results(rows, options.output, columns)
     if options.output != "json":
         _print_changes(nodes)
         for message in sorted({alarm["message"] for node in nodes for alarm in node["alarms"]}):

@@ -298,6 +298,21 @@ def test_status_has_one_shape() -> None:
     assert "None" not in table[1]
 
 
+def test_failed_node_keeps_its_row() -> None:
+    with (
+        serving({"STATUS": error(kv.KV_FAILED, "the disk is gone")}) as (dead, _),
+        serving({"STATUS": status_fields(members_at("localhost:9001", dead))}) as (server, _),
+    ):
+        table, as_json, cache = (
+            kvctl(*line.split(), server=f"{dead},{server}")
+            for line in ("status", "status -o json", "cache")
+        )
+    assert table.returncode == 3
+    assert table.stdout.decode().splitlines()[1].split() == [dead, "2", "unknown", *"----"]
+    assert [bool(row["error"]) for row in json.loads(as_json.stdout)] == [True, False]
+    assert cache.stdout.decode().splitlines()[1].split()[:2] == [dead, "-"]
+
+
 @pytest.mark.parametrize("command", ["health", "status"])
 def test_unresolvable_members_are_not_called_unhealthy(command: str) -> None:
     # The empty label makes the lookup fail without asking a name server.
