@@ -161,5 +161,6 @@ def test_only_a_caller_without_credentials_is_told_to_send_some() -> None:
         connection = connect_to(Adder(), auth=auth, policy=lambda *_: False)
         with CALC_V1Client(connection, auth=own_auth) as client, pytest.raises(AuthError) as raised:
             client.ADD(operands(5, 3))
+        assert str(raised.value).startswith("ADD of program 0x31230000")
         has_advice = "auth=AuthSys.of_process()" in str(raised.value)
         assert has_advice != isinstance(own_auth or auth, AuthSys)

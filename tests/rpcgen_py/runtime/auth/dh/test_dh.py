@@ -106,7 +106,7 @@ def test_server_reloads_key_file(
             file.write_text(
                 "".join(line for line in both_keys.splitlines(True) if ALICE not in line)
             )
-            with pytest.raises(AuthError, match="AUTH_BADCRED"):
+            with pytest.raises(AuthError, match=f"^ECHO of .* at {address}: .*AUTH_BADCRED"):
                 invoke(client, ECHO, b"3")
             file.write_text(both_keys)
             assert invoke(client, ECHO, b"4") == b"4"
