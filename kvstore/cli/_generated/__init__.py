@@ -1,1 +1,1 @@
-"""Output of tools/generate_get_call.py; regenerated and compared by the tests."""
+"""Output of tools/generate_quick_calls.py; regenerated and compared by the tests."""

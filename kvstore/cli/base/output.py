@@ -49,14 +49,6 @@ def format_key_count(count: int) -> str:
     return "1 key" if count == 1 else f"{count} keys"
 
 
-def format_change_result(durable_nodes: int, revision: int) -> bytes:
-    """Return the "OK" line for a write. `durable_nodes` is 0 if the data is in etcd."""
-    if not durable_nodes:
-        return f"OK (replicated by etcd, revision {revision})\n".encode()
-    nodes = "1 node" if durable_nodes == 1 else f"{durable_nodes} nodes"
-    return f"OK (replicated to {nodes})\n".encode()
-
-
 def format_lease_id(lease: int) -> str:
     """Return a lease id as kvctl prints and accepts it."""
     return f"{lease:016x}"

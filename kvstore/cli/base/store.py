@@ -4,31 +4,61 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
 from kvstore._generated.kv import KV_WANT_COUNT, KV_WANT_NAMESPACES
+from kvstore.cli import sent_calls
+from kvstore.cli.base.arguments import DEFAULT_TIMEOUT
 from kvstore.client._generated.store import Store
 from kvstore.client.base.flow import LINEARIZABLE
 from kvstore.client.base.validation import key_range
 from kvstore.client.calls import reads
 from kvstore.client.calls.call_runner import OPEN_SESSION
 from kvstore.client.calls.outages import NO_RETRY, retry_after_outages
+from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.errors import DeadlineExceededError
+from rpcgen_py import Connection, connect
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kvstore._generated.kv import kv_key_range, kv_reply_header
-    from kvstore.client.base.flow import Freshness, StoreCall
+    from kvstore.client.base.flow import Freshness, Send, StoreCall
     from kvstore.client.results import Event
+    from rpcgen_py.lowlevel import StreamConnection
 
 R = TypeVar("R")
 
 
+class _ResumingDriver(FlowDriver):
+    """A driver that does not send the calls in `sent_calls` again, but waits for their replies."""
+
+    def _pop_idle(self, address: str) -> Connection | None:
+        connection = super()._pop_idle(address)
+        if connection is None and sent_calls and not self._closed:
+            sock, *_ = next(iter(sent_calls.values()))
+            options = self._settings.for_node(address, DEFAULT_TIMEOUT)
+            options["sock"] = sock
+            connection = connect(address, **options)
+        return connection
+
+    def _call(self, connection: Connection, step: Send, deadline: float) -> Any:
+        if step.procedure.name not in sent_calls:
+            return super()._call(connection, step, deadline)
+        _, record, sent_at, received = sent_calls.pop(step.procedure.name)
+        stream = cast("StreamConnection", connection)
+        return stream.resume_call(step.procedure, record, sent_at, bytes(received), deadline)
+
+
 class LowLevelStore(Store):
     """A store that also makes calls for which the library has no method."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        members = self._driver.members
+        self._driver = _ResumingDriver(members.configured, self._settings, members)
 
     @property
     def cluster_id(self) -> int:

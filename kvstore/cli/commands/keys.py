@@ -9,7 +9,7 @@ from shlex import quote
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli import DEFAULT_SERVER
+from kvstore.cli import DEFAULT_SERVER, format_change_result
 from kvstore.cli.base.arguments import (
     EnvironmentDefault,
     add_consistency_option,
@@ -29,7 +29,6 @@ from kvstore.cli.base.arguments import (
 from kvstore.cli.base.connections import open_store, open_store_with_cache
 from kvstore.cli.base.exit_codes import ExitCode, print_failure
 from kvstore.cli.base.output import (
-    format_change_result,
     format_lease_id,
     item_as_json,
     print_items,

@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from kvstore._generated import kv
+from kvstore.cli import format_change_result
 from kvstore.cli.base.arguments import (
     add_durable_option,
     keys_to_delete,
@@ -28,7 +29,6 @@ from kvstore.cli.base.arguments import (
 from kvstore.cli.base.connections import open_store
 from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.cli.base.output import (
-    format_change_result,
     item_as_json,
     print_items,
     print_message,

@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from kvstore.cli.quick_get import quick_get
+from kvstore.cli.quick_call import quick_call
 from kvstore.server import listeners
 from rpcgen_py import Address
 from tests.kvstore.cluster import Kvd, fetch
@@ -102,7 +102,7 @@ def test_quick_get_avoids_stranger(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "getaddrinfo", prefer_ipv6)
     (port,) = free_ports(1)
     with socket.create_server(("::1", port), family=socket.AF_INET6) as stranger:
-        assert quick_get([f"--server=localhost:{port}", "get", "k"]) is None
+        assert quick_call([f"--server=localhost:{port}", "get", "k"]) is None
         assert not select.select([stranger], [], [], 0)[0]
 
 

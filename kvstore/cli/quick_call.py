@@ -1,0 +1,179 @@
+"""A fast path for `kvctl get KEY` and `kvctl put KEY VALUE` that avoids slow imports.
+
+This module handles a plain command line and quick, successful replies. In all other cases, for
+example after an error, the full client takes over the socket, and treats the calls in `sent_calls`
+as its own first attempts. It alone decides how long to wait, whether to retry, and what to report.
+`_thread` is used because `threading` is slow to import too.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import socket
+import sys
+from _thread import allocate_lock, start_new_thread
+from time import monotonic
+
+from kvstore.cli import DEFAULT_SERVER, escape, format_change_result, sent_calls
+from kvstore.cli._generated import calls
+
+# Type checkers treat this as True. Defining it here avoids the slow import of `typing`.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_TIMEOUT = 0.25
+"""Timeout in seconds for connecting, and for each reply.
+
+It leaves time to import the client before its first keepalive call is due.
+"""
+
+_MAX_REPLY_BYTES = 1 << 21
+"""Maximum length of a reply in bytes. The longest key and value fit."""
+
+_MAX_ARGUMENT_BYTES = 8192
+"""Maximum length of key and value together. The client accepts any such key, unless it is empty."""
+
+_KNOWN_VARIABLES = {"KVCTL_SERVER", "KVCTL_CLUSTER_DIR"}
+"""The variables that `kvctl cluster start` sets. Only `kvctl cluster` reads the second."""
+
+
+def quick_call(words: list[str]) -> int | None:
+    """Run a get or a put, with or without `--server=HOST:PORT`, and return the exit code.
+
+    Return None if the command needs the parser or the client.
+    """
+    servers = [word for word in words if word.startswith("--server=")]
+    rest = [word for word in words if word not in servers]
+    is_plain = len(servers) <= 1 and not any(word.startswith("-") for word in rest)
+    if not is_plain or (rest[:1], len(rest)) not in ((["get"], 2), (["put"], 3)):
+        return None
+    if any(name.startswith("KVCTL_") and name not in _KNOWN_VARIABLES for name in os.environ):
+        return None
+    default_server = os.environ.get("KVCTL_SERVER") or DEFAULT_SERVER
+    server = servers[0].removeprefix("--server=") if servers else default_server
+    try:
+        is_terminal = sys.stdout.isatty()  # first, because the client refuses if it is closed
+        first, *others = map(_parse_address, dict.fromkeys(server.split(",")))
+        arguments = [*map(os.fsencode, rest[1:])]
+        if not arguments[0] or sum(map(len, arguments)) > _MAX_ARGUMENT_BYTES:
+            return None
+        connection = _connect(first)
+        atexit.register(connection.close)  # not earlier, because the client may take it over
+        line = (_get if rest[0] == "get" else _put)(connection, bool(others), *arguments)
+        sent_calls.clear()
+        if line is None:
+            sys.stderr.write("kvctl: no such key\n")
+            return 1
+    except (OSError, ValueError, AttributeError):  # AttributeError: a standard stream is closed
+        return None
+    try:
+        sys.stdout.buffer.write(escape(line) if is_terminal else line)
+        sys.stdout.buffer.flush()
+    except OSError as error:  # a part may have been written, so the client must not try again
+        from rpcgen_py.cmdline import report_output_error
+
+        return report_output_error("kvctl", error)
+    return 0
+
+
+def _get(connection: socket.socket, has_several: bool, key: bytes) -> bytes | None:
+    """Return the line with the value of `key`, or None if it does not exist.
+
+    Like the functions below, it raises `OSError` or `ValueError` if the client must take over.
+    """
+    reply = _call(connection, "KV_GET", calls.GET[has_several] % _opaque(key))
+    if reply.startswith(calls.NOT_FOUND, calls.OUTCOME_OFFSET):
+        return None
+    value = _result(reply, calls.OK + _opaque(key))
+    return value[4 : 4 + int.from_bytes(value[:4])] + b"\n"
+
+
+def _put(connection: socket.socket, has_several: bool, key: bytes, value: bytes) -> bytes:
+    """Open a session, make the put its first write, and return the "OK" line."""
+    reply = _call(connection, "KV_SESSION_OPEN", calls.SESSION_OPEN[has_several])
+    cluster_id, session = reply[:8], _result(reply, calls.OK, size=16)
+    if len(session) != 16:  # the client might reject this reply, and retry in another session
+        raise ValueError(reply)
+    call = calls.PUT[has_several] % (cluster_id + session, _opaque(key) + _opaque(value))
+    commit = _result(_call(connection, "KV_PUT", call), calls.OK, size=16)
+    return format_change_result(int.from_bytes(commit[8:12]), revision=int.from_bytes(commit[:8]))
+
+
+def _parse_address(server: str) -> tuple[bytes, int]:
+    """Return the host and the port of an address that the client would read in the same way."""
+    host, _, port = server.rpartition(":")
+    is_valid_port = port.isascii() and port.isdecimal() and int(port) <= 0xFFFF
+    has_brackets = host.startswith("[") and host.endswith("]")
+    if not host or set(host) & set("/@%" if has_brackets else "/@:") or not is_valid_port:
+        raise ValueError(server)
+    host = host[1:-1] if has_brackets else host
+    host = "127.0.0.1" if host == "localhost" else host  # another user may listen at ::1
+    return host.encode("ascii"), int(port)  # a `str` would make Python import the IDNA codec
+
+
+def _connect(address: Any) -> socket.socket:
+    """Connect in a thread, because host name lookups have no timeout.
+
+    The thread sends nothing, so no call can go out after the client has taken over.
+    """
+    connections: list[socket.socket] = []
+    finished = allocate_lock()
+    finished.acquire()
+
+    def connect() -> None:
+        try:
+            connections.append(socket.create_connection(address, _TIMEOUT))
+        except (OSError, ValueError):
+            pass
+        finally:
+            finished.release()
+
+    start_new_thread(connect, ())
+    if not finished.acquire(timeout=_TIMEOUT) or not connections:
+        raise ValueError(address)
+    return connections[0]
+
+
+def _opaque(data: bytes) -> bytes:
+    """Return `data` as XDR encodes it: the length, the bytes, and zeros up to a multiple of 4."""
+    return len(data).to_bytes(4) + data + bytes(-len(data) % 4)
+
+
+def _result(reply: bytes, start: bytes, size: int = 0) -> bytes:
+    """Return what follows `start` after a reply's header, which must have at least `size` bytes."""
+    outcome = reply[calls.OUTCOME_OFFSET :]
+    if not outcome.startswith(start) or len(outcome) < len(start) + size:
+        raise ValueError(reply)
+    return outcome[len(start) :]
+
+
+def _call(connection: socket.socket, name: str, call: bytes) -> bytes:
+    """Send a call, add it to `sent_calls`, and return its encoded result."""
+    xid, data, start_time = os.urandom(4), bytearray(), monotonic()
+    # The highest bit of a record's length marks its last fragment (RFC 5531 §11).
+    record = (1 << 31 | len(xid + call)).to_bytes(4) + xid + call
+    try:
+        connection.sendall(record)
+    except OSError:  # no node executes a part of a call, so the client can start over
+        sent_calls.clear()
+        raise
+    sent_calls[name] = connection, record, start_time, data
+    _receive(connection, data, 4, start_time + _TIMEOUT)
+    end = 4 + int.from_bytes(data[:4]) - (1 << 31)
+    _receive(connection, data, end, start_time + _TIMEOUT)
+    if not data.startswith(xid + calls.SUCCESS, 4):
+        raise ValueError(data)
+    return bytes(data[4 + len(xid + calls.SUCCESS) : end])
+
+
+def _receive(connection: socket.socket, data: bytearray, size: int, deadline: float) -> None:
+    """Append to `data` until it has `size` bytes."""
+    if not 4 <= size <= _MAX_REPLY_BYTES:
+        raise ValueError(size)
+    while len(data) < size:
+        connection.settimeout(max(deadline - monotonic(), 0.001))
+        if not (received := connection.recv(1 << 18)):
+            raise ValueError(data)
+        data += received
