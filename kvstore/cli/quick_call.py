@@ -3,25 +3,20 @@
 This module handles a plain command line and quick, successful replies. In all other cases, for
 example after an error, the full client takes over the socket, and treats the calls in `sent_calls`
 as its own first attempts. It alone decides how long to wait, whether to retry, and what to report.
-`_thread` is used because `threading` is slow to import too.
+`_socket` and `_thread` are used because `socket` and `threading` are slow to import too.
 """
 
 from __future__ import annotations
 
+import _socket
 import atexit
 import os
-import socket
 import sys
 from _thread import allocate_lock, start_new_thread
 from time import monotonic
 
 from kvstore.cli import DEFAULT_SERVER, escape, format_change_result, sent_calls
 from kvstore.cli._generated import calls
-
-# Type checkers treat this as True. Defining it here avoids the slow import of `typing`.
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _TIMEOUT = 0.25
 """Timeout in seconds for connecting, and for each reply.
@@ -47,9 +42,9 @@ def quick_call(words: list[str]) -> int | None:
     servers = [word for word in words if word.startswith("--server=")]
     rest = [word for word in words if word not in servers]
     is_plain = len(servers) <= 1 and not any(word.startswith("-") for word in rest)
-    if not is_plain or (rest[:1], len(rest)) not in ((["get"], 2), (["put"], 3)):
-        return None
-    if any(name.startswith("KVCTL_") and name not in _KNOWN_VARIABLES for name in os.environ):
+    is_supported = (rest[:1], len(rest)) in ((["get"], 2), (["put"], 3))
+    variables = {name for name in os.environ if name.startswith("KVCTL_")}
+    if not (is_plain and is_supported and variables <= _KNOWN_VARIABLES):
         return None
     default_server = os.environ.get("KVCTL_SERVER") or DEFAULT_SERVER
     server = servers[0].removeprefix("--server=") if servers else default_server
@@ -59,7 +54,7 @@ def quick_call(words: list[str]) -> int | None:
         arguments = [*map(os.fsencode, rest[1:])]
         if not arguments[0] or sum(map(len, arguments)) > _MAX_ARGUMENT_BYTES:
             return None
-        connection = _connect(first)
+        connection = _connect(*first)
         atexit.register(connection.close)  # not earlier, because the client may take it over
         line = (_get if rest[0] == "get" else _put)(connection, bool(others), *arguments)
         sent_calls.clear()
@@ -78,7 +73,7 @@ def quick_call(words: list[str]) -> int | None:
     return 0
 
 
-def _get(connection: socket.socket, has_several: bool, key: bytes) -> bytes | None:
+def _get(connection: _socket.socket, has_several: bool, key: bytes) -> bytes | None:
     """Return the line with the value of `key`, or None if it does not exist.
 
     Like the functions below, it raises `OSError` or `ValueError` if the client must take over.
@@ -90,7 +85,7 @@ def _get(connection: socket.socket, has_several: bool, key: bytes) -> bytes | No
     return value[4 : 4 + int.from_bytes(value[:4])] + b"\n"
 
 
-def _put(connection: socket.socket, has_several: bool, key: bytes, value: bytes) -> bytes:
+def _put(connection: _socket.socket, has_several: bool, key: bytes, value: bytes) -> bytes:
     """Open a session, make the put its first write, and return the "OK" line."""
     reply = _call(connection, "KV_SESSION_OPEN", calls.SESSION_OPEN[has_several])
     cluster_id, session = reply[:8], _result(reply, calls.OK, size=16)
@@ -113,18 +108,18 @@ def _parse_address(server: str) -> tuple[bytes, int]:
     return host.encode("ascii"), int(port)  # a `str` would make Python import the IDNA codec
 
 
-def _connect(address: Any) -> socket.socket:
+def _connect(host: bytes, port: int) -> _socket.socket:
     """Connect in a thread, because host name lookups have no timeout.
 
     The thread sends nothing, so no call can go out after the client has taken over.
     """
-    connections: list[socket.socket] = []
+    connections: list[_socket.socket] = []
     finished = allocate_lock()
     finished.acquire()
 
     def connect() -> None:
         try:
-            connections.append(socket.create_connection(address, _TIMEOUT))
+            connections.append(_open_socket(host, port))
         except (OSError, ValueError):
             pass
         finally:
@@ -132,8 +127,20 @@ def _connect(address: Any) -> socket.socket:
 
     start_new_thread(connect, ())
     if not finished.acquire(timeout=_TIMEOUT) or not connections:
-        raise ValueError(address)
+        raise ValueError(host)
     return connections[0]
+
+
+def _open_socket(host: bytes, port: int) -> _socket.socket:
+    """Return a connection to the first of the host's addresses that accepts one."""
+    for family, kind, _, _, sockaddr in _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM):
+        connection = _socket.socket(family, kind)
+        connection.settimeout(_TIMEOUT)
+        # If nothing listens at an ephemeral port, a socket may connect to itself.
+        if connection.connect_ex(sockaddr) == 0 and connection.getsockname() != sockaddr:
+            return connection
+        connection.close()
+    raise ValueError(host)
 
 
 def _opaque(data: bytes) -> bytes:
@@ -149,7 +156,7 @@ def _result(reply: bytes, start: bytes, size: int = 0) -> bytes:
     return outcome[len(start) :]
 
 
-def _call(connection: socket.socket, name: str, call: bytes) -> bytes:
+def _call(connection: _socket.socket, name: str, call: bytes) -> bytes:
     """Send a call, add it to `sent_calls`, and return its encoded result."""
     xid, data, start_time = os.urandom(4), bytearray(), monotonic()
     # The highest bit of a record's length marks its last fragment (RFC 5531 §11).
@@ -168,7 +175,7 @@ def _call(connection: socket.socket, name: str, call: bytes) -> bytes:
     return bytes(data[4 + len(xid + calls.SUCCESS) : end])
 
 
-def _receive(connection: socket.socket, data: bytearray, size: int, deadline: float) -> None:
+def _receive(connection: _socket.socket, data: bytearray, size: int, deadline: float) -> None:
     """Append to `data` until it has `size` bytes."""
     if not 4 <= size <= _MAX_REPLY_BYTES:
         raise ValueError(size)

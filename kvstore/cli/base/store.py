@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -40,7 +41,7 @@ class _ResumingDriver(FlowDriver):
         if connection is None and sent_calls and not self._closed:
             sock, *_ = next(iter(sent_calls.values()))
             options = self._settings.for_node(address, DEFAULT_TIMEOUT)
-            options["sock"] = sock
+            options["sock"] = socket.socket(fileno=sock.detach())
             connection = connect(address, **options)
         return connection
 

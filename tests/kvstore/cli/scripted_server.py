@@ -120,13 +120,15 @@ def run_scripted(
 
 
 @contextmanager
-def serving(script: Script, *programs: Any) -> Iterator[tuple[str, ScriptedServer]]:
+def serving(
+    script: Script, *programs: Any, at: str = "127.0.0.1:0"
+) -> Iterator[tuple[str, ScriptedServer]]:
     """Serve a script and any other RPC programs; yield the address and the scripted server."""
     scripted = ScriptedServer(script)
     with Server() as server:
         for handler in (scripted, *programs):
             server.add(handler)
-        address = server.listen("tcp://127.0.0.1:0")
+        address = server.listen(f"tcp://{at}")
         server.start()
         yield str(address).removeprefix("tcp://"), scripted
 

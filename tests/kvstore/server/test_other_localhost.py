@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _socket
 import itertools
 import select
 import socket
@@ -94,12 +95,12 @@ def test_node_of_image_names_its_page_by_address(tmp_path: Path) -> None:
 
 
 def test_quick_get_avoids_stranger(monkeypatch: pytest.MonkeyPatch) -> None:
-    original = socket.getaddrinfo
+    original = _socket.getaddrinfo
 
     def prefer_ipv6(host: bytes, *args: Any) -> Any:
         return original("::1" if host == b"localhost" else host, *args)
 
-    monkeypatch.setattr(socket, "getaddrinfo", prefer_ipv6)
+    monkeypatch.setattr("_socket.getaddrinfo", prefer_ipv6)
     (port,) = free_ports(1)
     with socket.create_server(("::1", port), family=socket.AF_INET6) as stranger:
         assert quick_call([f"--server=localhost:{port}", "get", "k"]) is None
