@@ -4,6 +4,7 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/socket.h>
 #include <sys/types.h>
 #include <time.h>
 
@@ -22,6 +23,7 @@ struct kv_connection {
     char address[272];       /* as the application wrote it */
     char host[256], port[8]; /* a host that begins with a slash is a Unix socket */
     char problem[256];       /* why the last call failed */
+    struct sockaddr_storage peer, next_peer; /* the host's address in use, and the one after it */
     bool is_open;
     int fd, error;    /* the errno of a failed read or write */
     ino_t inode;      /* of the socket */
@@ -57,6 +59,9 @@ bool kv_connection_init(struct kv_connection *connection, const char *address, s
 enum kv_call_status kv_connection_call(struct kv_connection *connection, const struct kv_call *call);
 
 void kv_connection_close(struct kv_connection *connection);
+
+/* Leave a node that has failed for the host's next address, if it has several. */
+void kv_connection_move_on(struct kv_connection *connection);
 
 /* Return whether another node, or the same one later, may serve a call that failed with this code. */
 bool kv_is_transient(int code);

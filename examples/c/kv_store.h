@@ -47,9 +47,9 @@ typedef struct kv_store kv_store;
  * Return a store, or NULL with errno set to ENOMEM, or to EINVAL if `servers` is NULL or invalid.
  *
  * `servers` is a comma-separated list of up to KV_NODES_MAX addresses: HOST:PORT, [IPV6]:PORT,
- * /SOCKET, or a HOST whose rpcbind knows the port. List every node, because the store calls no others.
- * They need not be running yet, since calls connect as needed. The store stays with the cluster that
- * serves its first call.
+ * /SOCKET, or a HOST whose rpcbind knows the port. List every node, or a name with all their addresses,
+ * because the store calls no others. They need not be running yet, since calls connect as needed. The
+ * store stays with the cluster that serves its first call.
  *
  * A call tries one node after the other, and leaves a node that has been silent for 3 seconds. It
  * stops retrying after `retry_seconds`, so 0 means one attempt. The last attempt, and DNS lookups, can

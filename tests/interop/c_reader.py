@@ -46,6 +46,7 @@ def build_driver(parent: Path) -> Path:
     sanitizers = ["-g", "-no-pie", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
     connection = f"{PROJECT}/examples/c/kv_connection.c"
     sources = [f"{SOURCES}/cache_driver.c", connection, "kv_xdr.o", "-pthread", "-ltirpc"]
+    sources += ["-Wl,--wrap=getaddrinfo", f"{SOURCES}/several_addresses.c"]
     for command in (
         ["rpcgen", "kv.x"],
         [*gcc, "-c", "kv_xdr.c"],

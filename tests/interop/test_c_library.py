@@ -26,6 +26,8 @@ from tests.kvstore.cli.scripted_server import commit, error, serving
 from tests.kvstore.cluster import Cluster, Kvd
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdNodes
 from tests.kvstore.interrupting_relay import InterruptingRelay
+from tests.support.environment.host_names import HOSTS, NAME
+from tests.support.environment.ports import free_ports
 
 # With a position-independent program, older sanitizers crash at random on newer kernels.
 SANITIZERS = ("-no-pie", "-fsanitize=address,undefined", "-fno-sanitize-recover=all")
@@ -105,7 +107,8 @@ def driver(directory: Path, *, has_sanitizer: bool) -> Path:
     before, after = source.read_text().split("MARGIN_MS = 1000,")
     source.write_text(f"{before}MARGIN_MS = 60000,{after}")
     flags = " ".join(("-g", *STRICT_WARNINGS, *(SANITIZERS if has_sanitizer else ())))
-    build = run("make", "-C", directory, "store_driver", f"CFLAGS={flags}")
+    resolver = f"LDFLAGS=-Wl,--wrap=getaddrinfo '{SOURCES}/several_addresses.c'"
+    build = run("make", "-C", directory, "store_driver", f"CFLAGS={flags}", resolver)
     assert (build.returncode, build.stderr) == (0, ""), build.stderr
     return directory / "store_driver"
 
@@ -118,6 +121,21 @@ def listening(path: Path) -> Iterator[socket.socket]:
 
 
 # ---------------------------------------------------------------------- calls
+
+
+def test_name_leads_to_its_other_addresses(driver: Path) -> None:
+    """The first node has no result, nothing listens at the second address, and the third works."""
+    (port,) = free_ports(1)
+    with (
+        serving({"PUT": [LATE, STORED]}, at=f"{HOSTS[0]}:{port}") as (_, first),
+        serving({"PUT": [STORED, STORED, LATE]}, at=f"{HOSTS[2]}:{port}") as (_, third),
+        connect(driver, f"{NAME}:{port}") as client,
+    ):
+        for _ in range(3):
+            assert client.call("put", b"k", b"v").code == kv.KV_OK
+    assert [put.header.sequence for put in first.calls["PUT"]] == [1, 3]
+    assert [put.header.sequence for put in third.calls["PUT"]] == [1, 2, 3]
+    assert not third.calls["SESSION_OPEN"]
 
 
 def test_binary_keys_and_values(driver: Path, tmp_path: Path) -> None:
