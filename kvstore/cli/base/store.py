@@ -42,7 +42,7 @@ class _ResumingDriver(FlowDriver):
             sock, *_ = next(iter(sent_calls.values()))
             options = self._settings.for_node(address, DEFAULT_TIMEOUT)
             options["sock"] = socket.socket(fileno=sock.detach())
-            connection = connect(address, **options)
+            connection = connect(self.runner.nodes.connect_address(address), **options)
         return connection
 
     def _call(self, connection: Connection, step: Send, deadline: float) -> Any:

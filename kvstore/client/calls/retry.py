@@ -35,6 +35,7 @@ from kvstore.errors import (
     UnknownResultError,
     WrongClusterError,
 )
+from rpcgen_py.lowlevel import RotatingAddress
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -167,6 +168,7 @@ class RetryPlan:
         self._may_have_executed = False
         self._timeout = 0.0
         """The seconds that were left at the first attempt."""
+        self._attempt_time = 0.0
         self._has_connected = False
 
     def next(self, now: float) -> Attempt | Sleep:
@@ -182,6 +184,7 @@ class RetryPlan:
         if self._next_pause:
             pause, self._next_pause = self._next_pause, 0.0
             return Sleep(pause)
+        self._attempt_time = now
         self._round_seconds = max(self._round_seconds, FIRST_ROUND * self._nodes.slowness(now))
         return self._plan_attempt(remaining)
 
@@ -224,6 +227,7 @@ class RetryPlan:
         # An error has a `code` only if a node sent it.
         if self._address not in nodes.addresses and error.code is None:
             error = _as_no_reply(error)
+        self._avoid_failed_node(error, now)
         had_unknown_result, has_unknown_result = self._may_have_executed, error.may_have_executed
         self._may_have_executed = had_unknown_result or has_unknown_result
         if isinstance(error, NODE_FAILURES):
@@ -255,11 +259,17 @@ class RetryPlan:
         self._tried_addresses.add(self._address)
         self._choose_next_node(error, now)
 
+    def _avoid_failed_node(self, error: KvError, now: float) -> None:
+        """Steer later attempts away from a node that is at fault, also those of other calls."""
+        if isinstance(error, NO_REPLY) and error.code is None:
+            self._nodes.record_timeout(self._address, now)
+        is_at_fault = isinstance(error, (*RETRY_ELSEWHERE, *NODE_FAILURES))
+        if is_at_fault and not isinstance(error, NotLeaderError):
+            self._nodes.try_other_ip(self._address, self._attempt_time, now)
+
     def _choose_next_node(self, error: KvError, now: float) -> None:
         """Choose the next node, and a pause if all have been tried."""
         nodes = self._nodes
-        if isinstance(error, NO_REPLY) and error.code is None:
-            nodes.record_timeout(self._address, now)
         if error.leader_address:
             leader = nodes.usable_leader(error.leader_address, now)
             if leader in nodes.addresses and leader not in self._tried_addresses:
@@ -354,6 +364,12 @@ class NodeSelector:
         """True if there is more than one node, so that it matters which one leads."""
         self.members = members or Members(addresses)
         self.preferred = self.addresses[0]
+        # `localhost` is one node, and another user may listen at its second address.
+        self._rotations = {
+            address: RotatingAddress(address)
+            for address in self.addresses
+            if not address.startswith(("unix:", "tcp://localhost:"))
+        }
         self._avoided: dict[str, tuple[float, float]] = {}
         """For each address: the time until which calls avoid it, and the length of that period."""
         self._slowness = 1.0
@@ -373,6 +389,15 @@ class NodeSelector:
     def slowness(self, now: float) -> float:
         """Return the factor by which slow replies have lengthened the time that a node gets."""
         return self._slowness if now < self._slow_reply_time + MAX_SLOWNESS_MEMORY else 1.0
+
+    def connect_address(self, address: str) -> str:
+        """Return `address` as a driver must pass it to `connect`, for `try_other_ip` to work."""
+        return self._rotations.get(address, address)
+
+    def try_other_ip(self, address: str, start_time: float, now: float) -> None:
+        """Record that an attempt has failed, because a host name may stand for several nodes."""
+        if address in self._rotations:
+            self._rotations[address].move_on(start_time, now)
 
     def next_after(self, address: str) -> str:
         """Return the node to try after `address`."""

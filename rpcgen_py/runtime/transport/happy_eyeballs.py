@@ -73,9 +73,11 @@ async def connect_with(
     last error.
     """
     if (sock := sockets.take_user_socket()) is None:
-        addrinfos = await resolve_with(waiter, address, deadline)
+        addrinfos = interleave_families(await resolve_with(waiter, address, deadline))
+        if sockets.rotation is not None and not _is_localhost(addrinfos):
+            addrinfos = sockets.rotation.sort(addrinfos)
         try:
-            sock = await _connect_first(waiter, interleave_families(addrinfos), deadline, sockets)
+            sock = await _connect_first(waiter, addrinfos, deadline, sockets)
         except OSError as error:
             reraise_signal_error(error)  # and our own errors, which have no `errno` either
             raise ConnectError(reason_of(error), server=address) from error

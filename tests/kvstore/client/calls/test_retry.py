@@ -54,6 +54,15 @@ FINAL = [
 ]
 
 
+def test_next_call_avoids_node_that_lost_unrepeatable_write() -> None:
+    nodes = NodeSelector([A, B])
+    plan = make_plan(nodes, repeatable=False)
+    assert next_address(plan) == A
+    with pytest.raises(errors.UnknownResultError):
+        plan.record_error(errors.UnknownResultError("lost", may_have_executed=True), 0.0)
+    assert next_address(make_plan(nodes, repeatable=False)) == B
+
+
 @pytest.mark.parametrize(
     "kind",
     [errors.NodeFailedError, errors.ProtocolError, errors.WrongClusterError],

@@ -1,0 +1,148 @@
+"""One host name for all nodes: clients go on to its other addresses when a node fails."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kvstore
+from kvstore._generated import kv
+from kvstore.errors import NodeUnreachableError, TlsHandshakeError
+from rpcgen_py import Server, TlsOptions
+from tests.kvstore.cli.scripted_server import ScriptedServer, error, item
+from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.cluster import python
+from tests.support.environment.certificates import Authority
+from tests.support.environment.host_names import HOSTS, NAME, resolver
+from tests.support.environment.ports import free_ports
+
+Connect = Callable[..., Any]
+
+KVCTL = """
+import _socket, sys
+from tests.support.environment.host_names import resolver
+_socket.getaddrinfo = resolver()
+sys.argv[0] = "kvctl"
+from kvstore.entry_points import kvctl
+sys.exit(kvctl())
+"""
+
+
+@pytest.fixture
+def port(monkeypatch: pytest.MonkeyPatch) -> int:
+    monkeypatch.setattr("_socket.getaddrinfo", resolver())
+    return free_ports(1)[0]
+
+
+@pytest.fixture
+def cluster(port: int) -> Iterator[Cluster]:
+    """Yield a cluster with one node at each address of the name."""
+    cluster = Cluster()
+    for node, host in zip(cluster.nodes, HOSTS, strict=True):
+        node.address = f"{host}:{port}"
+    with cluster:
+        yield cluster
+
+
+def hung_node(port: int) -> socket.socket:
+    """Return a socket at the first address, for which only the kernel accepts connections."""
+    return socket.create_server((HOSTS[0], port))
+
+
+def test_hung_node_is_left(cluster: Cluster, port: int, connect: Connect) -> None:
+    cluster.stop(cluster.nodes[0])
+    with hung_node(port), connect(f"{NAME}:{port}", timeout=30) as store:
+        store.put("k", "v")
+        assert store.get("k").key_version == 1
+
+
+@pytest.mark.parametrize("words", ["get k", "put k new"])
+def test_kvctl_leaves_hung_node(cluster: Cluster, port: int, words: str) -> None:
+    with kvstore.connect(cluster.servers, timeout=30) as store:
+        store.put("k", "old")
+        cluster.stop(cluster.nodes[0])
+        with hung_node(port):
+            project = Path(__file__).parents[3]
+            result = python(KVCTL, f"--server={NAME}:{port}", *words.split(), cwd=project)
+    expected = "old\n" if words == "get k" else "OK (replicated to 3 nodes)\n"
+    assert (result.returncode, result.stdout, result.stderr) == (0, expected, "")
+
+
+def test_write_is_applied_once_across_addresses(
+    cluster: Cluster, port: int, connect: Connect
+) -> None:
+    first, second, third = cluster.nodes
+    first.faults.extend(["pass", "unknown_result", *["no_quorum"] * 1000])
+    second.faults.extend(["unavailable"] * 1000)
+    with connect(f"{NAME}:{port}", timeout=30) as store:
+        store.put("k", "v")
+        assert store.get("k").key_version == 1
+    assert {name for name, _ in third.received} >= {"KV_PUT", "KV_GET"}
+
+
+def test_failed_address_is_used_again(cluster: Cluster, port: int, connect: Connect) -> None:
+    first, *others = cluster.nodes
+    first.faults.append("unavailable")
+    for node in others:
+        node.faults.extend(["unavailable"] * 1000)
+    with connect(f"{NAME}:{port}", timeout=30) as store:
+        assert store.get("k") is None
+
+
+async def test_late_failure_does_not_move_client_again(cluster: Cluster, port: int) -> None:
+    """A call stays in flight at the first node, and fails after the client has moved on."""
+    first, _, third = cluster.nodes
+    first.faults.extend(["drop_call", "unavailable"])
+    async with kvstore.connect_async(f"{NAME}:{port}", timeout=30) as store:
+        late = asyncio.ensure_future(store.get("late"))
+        while len(first.faults) == 2:  # noqa: ASYNC110 (another thread changes it)
+            await asyncio.sleep(0.01)
+        await store.get("k")
+        cluster.stop(first)
+        await late
+    assert "KV_GET" not in dict(third.received)
+
+
+@pytest.mark.parametrize("names", [f"DNS:{NAME}", f"IP:{HOSTS[1]}"])
+def test_tls_verifies_name_at_next_address(
+    port: int, connect: Connect, names: str, tmp_path: Path
+) -> None:
+    tls = Authority(tmp_path).issue("node", "/CN=node", names)
+    with hung_node(port), Server(tls=TlsOptions(cert=tls.cert, key=tls.key)) as server:
+        server.add(ScriptedServer({"GET": item(b"k", b"v")}))
+        server.listen(f"tcp://{HOSTS[1]}:{port}")
+        server.start()
+        with connect(f"{NAME}:{port}", timeout=30, tls=TlsOptions(ca=tls.ca)) as store:
+            if names.startswith("DNS"):
+                assert store.get("k").value == b"v"
+            else:
+                with pytest.raises(TlsHandshakeError, match=NAME):
+                    store.get("k")
+
+
+def test_error_names_host_once(port: int, connect: Connect) -> None:
+    with connect(f"{NAME}:{port}", timeout=0.2) as store:
+        with pytest.raises(NodeUnreachableError) as failure:
+            store.get("k")
+        assert failure.value.unreachable == (f"tcp://{NAME}:{port}",)
+
+
+@pytest.mark.needs("::1")
+def test_localhost_stays_with_ipv4(port: int, connect: Connect) -> None:
+    with (
+        socket.create_server(("::1", port), family=socket.AF_INET6) as stranger,
+        Server() as server,
+    ):
+        unavailable = error(kv.KV_UNAVAILABLE, "starting")
+        server.add(ScriptedServer({"GET": [unavailable, unavailable, item(b"k", b"v")]}))
+        server.listen(f"tcp://127.0.0.1:{port}")
+        server.start()
+        with connect(f"localhost:{port}", timeout=30) as store:
+            assert store.get("k").value == b"v"
+        assert not select.select([stranger], [], [], 0)[0]
