@@ -89,8 +89,6 @@ def _put(connection: _socket.socket, has_several: bool, key: bytes, value: bytes
     """Open a session, make the put its first write, and return the "OK" line."""
     reply = _call(connection, "KV_SESSION_OPEN", calls.SESSION_OPEN[has_several])
     cluster_id, session = reply[:8], _result(reply, calls.OK, size=16)
-    if len(session) != 16:  # the client might reject this reply, and retry in another session
-        raise ValueError(reply)
     call = calls.PUT[has_several] % (cluster_id + session, _opaque(key) + _opaque(value))
     commit = _result(_call(connection, "KV_PUT", call), calls.OK, size=16)
     return format_change_result(int.from_bytes(commit[8:12]), revision=int.from_bytes(commit[:8]))
@@ -149,9 +147,12 @@ def _opaque(data: bytes) -> bytes:
 
 
 def _result(reply: bytes, start: bytes, size: int = 0) -> bytes:
-    """Return what follows `start` after a reply's header, which must have at least `size` bytes."""
+    """Return what follows `start` after a reply's header. With a `size`, it must have that length.
+
+    If the client rejected a session that the put has used, it would retry the put in another one.
+    """
     outcome = reply[calls.OUTCOME_OFFSET :]
-    if not outcome.startswith(start) or len(outcome) < len(start) + size:
+    if not outcome.startswith(start) or (size and len(outcome) != len(start) + size):
         raise ValueError(reply)
     return outcome[len(start) :]
 

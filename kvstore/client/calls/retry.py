@@ -264,8 +264,9 @@ class RetryPlan:
         if isinstance(error, NO_REPLY) and error.code is None:
             self._nodes.record_timeout(self._address, now)
         is_at_fault = isinstance(error, (*RETRY_ELSEWHERE, *NODE_FAILURES))
-        if is_at_fault and not isinstance(error, NotLeaderError):
-            self._nodes.try_other_ip(self._address, self._attempt_time, now)
+        rotation = self._nodes.rotations.get(self._address)
+        if rotation is not None and is_at_fault and not isinstance(error, NotLeaderError):
+            rotation.move_on(self._attempt_time, now)
 
     def _choose_next_node(self, error: KvError, now: float) -> None:
         """Choose the next node, and a pause if all have been tried."""
@@ -365,11 +366,9 @@ class NodeSelector:
         self.members = members or Members(addresses)
         self.preferred = self.addresses[0]
         # `localhost` is one node, and another user may listen at its second address.
-        self._rotations = {
-            address: RotatingAddress(address)
-            for address in self.addresses
-            if not address.startswith(("unix:", "tcp://localhost:"))
-        }
+        hosts = (a for a in self.addresses if not a.startswith(("unix:", "tcp://localhost:")))
+        self.rotations = {address: RotatingAddress(address) for address in hosts}
+        """The addresses whose host names may stand for several nodes."""
         self._avoided: dict[str, tuple[float, float]] = {}
         """For each address: the time until which calls avoid it, and the length of that period."""
         self._slowness = 1.0
@@ -391,13 +390,8 @@ class NodeSelector:
         return self._slowness if now < self._slow_reply_time + MAX_SLOWNESS_MEMORY else 1.0
 
     def connect_address(self, address: str) -> str:
-        """Return `address` as a driver must pass it to `connect`, for `try_other_ip` to work."""
-        return self._rotations.get(address, address)
-
-    def try_other_ip(self, address: str, start_time: float, now: float) -> None:
-        """Record that an attempt has failed, because a host name may stand for several nodes."""
-        if address in self._rotations:
-            self._rotations[address].move_on(start_time, now)
+        """Return `address` as a driver must pass it to `connect`, so that it can rotate."""
+        return self.rotations.get(address, address)
 
     def next_after(self, address: str) -> str:
         """Return the node to try after `address`."""
