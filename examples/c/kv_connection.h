@@ -23,7 +23,7 @@ struct kv_connection {
     char address[272];       /* as the application wrote it */
     char host[256], port[8]; /* a host that begins with a slash is a Unix socket */
     char problem[256];       /* why the last call failed */
-    struct sockaddr_storage peer, next_peer; /* the host's address in use, and the one after it */
+    struct sockaddr_storage peer, next_peer; /* the host's address in use, and its family's next */
     bool is_open;
     int fd, error;    /* the errno of a failed read or write */
     ino_t inode;      /* of the socket */

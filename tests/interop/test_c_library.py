@@ -138,6 +138,18 @@ def test_name_leads_to_its_other_addresses(driver: Path) -> None:
     assert not third.calls["SESSION_OPEN"]
 
 
+@pytest.mark.needs("::1")
+def test_name_stays_with_preferred_family(driver: Path) -> None:
+    """A policy may deny the node's other family."""
+    (port,) = free_ports(1)
+    with (
+        serving({"PUT": [LATE, STORED]}, at=f"{HOSTS[0]}:{port}"),
+        serving({"PUT": error(kv.KV_DENIED, "denied")}, at=f"[::1]:{port}"),
+        connect(driver, f"{NAME}:{port}") as client,
+    ):
+        assert client.call("put", b"k", b"v").code == kv.KV_OK
+
+
 def test_binary_keys_and_values(driver: Path, tmp_path: Path) -> None:
     key, largest = b"\0k\xff", bytes(range(256)) * (kv.KV_VALUE_MAX // 256)
     with Kvd(tmp_path) as node, connect(driver, node.server) as client:

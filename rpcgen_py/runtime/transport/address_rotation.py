@@ -3,6 +3,9 @@
 `happy_eyeballs` skips an address that accepts no connection. But the kernel also accepts them for a
 server that hangs, and only the caller knows which replies are useless. So the caller says when to
 move on. Nothing here repeats a call, and errors and TLS still use the host's name.
+
+Addresses rotate only within their family. An IPv6 and an IPv4 address usually belong to the same
+server, whose access rules may allow only the family that the client's resolver prefers.
 """
 
 from __future__ import annotations
@@ -31,18 +34,20 @@ class RotatingAddress(str):
     __slots__ = ("_cores", "_count", "_current", "_failure_times", "_move_time")
 
     def __init__(self, _text: str) -> None:
-        self._count = 0  # of the host's addresses, or 0 before a lookup
+        self._count = 0  # of the host's addresses in its larger family, or 0 before a lookup
         self._current: str | None = None
         self._failure_times: dict[str, float] = {}
         self._move_time = -inf
         self._cores: WeakSet[ClientCore] = WeakSet()
 
     def sort(self, addrinfos: list[tuple[int, Any]]) -> list[tuple[int, Any]]:
-        """Return the host's addresses with the current one first, and the latest failure last."""
+        """Sort each family's addresses: the current one first, and the latest failure last."""
+        families = [family for family, _ in addrinfos]
         hosts = [sockaddr[0] for _, sockaddr in addrinfos]
-        self._count = len(hosts)
+        self._count = max(map(families.count, families), default=0)
         times = self._failure_times = {host: self._failure_times.get(host, -inf) for host in hosts}
-        return sorted(addrinfos, key=lambda info: (info[1][0] != self._current, times[info[1][0]]))
+        ranks = {host: (host != self._current, times[host]) for host in hosts}
+        return sorted(addrinfos, key=lambda info: (families.index(info[0]), ranks[info[1][0]]))
 
     def record_connection(self, sock: socket.socket, core: ClientCore) -> None:
         """Record that the client with this core has connected."""
@@ -53,7 +58,8 @@ class RotatingAddress(str):
     def handshake_deadline(self, deadline: float) -> float:
         """Return when to give up on a TLS handshake, so that the other addresses have time too."""
         now = monotonic()
-        has_untried = [*self._failure_times.values()].count(-inf) > 1  # besides the current one
+        times = [*self._failure_times.values()]  # a copy, because other threads may add to it
+        has_untried = sum(time > -inf for time in times) + 1 < self._count  # + 1: the current one
         share = 0.0 if has_untried else (deadline - now) / max(self._count, 1)
         return min(deadline, now + max(share, _MIN_HANDSHAKE_SECONDS))
 

@@ -75,7 +75,7 @@ async def connect_with(
     if (sock := sockets.take_user_socket()) is None:
         addrinfos = interleave_families(await resolve_with(waiter, address, deadline))
         if sockets.rotation is not None and not _is_localhost(addrinfos):
-            addrinfos = sockets.rotation.sort(addrinfos)
+            addrinfos = interleave_families(sockets.rotation.sort(addrinfos))
         try:
             sock = await _connect_first(waiter, addrinfos, deadline, sockets)
         except OSError as error:

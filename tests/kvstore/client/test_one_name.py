@@ -15,7 +15,7 @@ import kvstore
 from kvstore._generated import kv
 from kvstore.errors import NodeUnreachableError, TlsHandshakeError
 from rpcgen_py import Server, TlsOptions
-from tests.kvstore.cli.scripted_server import ScriptedServer, error, item
+from tests.kvstore.cli.scripted_server import ScriptedServer, error, item, serving
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import python
 from tests.support.environment.certificates import Authority
@@ -131,6 +131,22 @@ def test_error_names_host_once(port: int, connect: Connect) -> None:
         with pytest.raises(NodeUnreachableError) as failure:
             store.get("k")
         assert failure.value.unreachable == (f"tcp://{NAME}:{port}",)
+
+
+@pytest.mark.needs("::1")
+def test_name_stays_with_preferred_family(
+    port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A policy may deny the node's other family."""
+    monkeypatch.setattr("_socket.getaddrinfo", resolver((HOSTS[0], "::1", HOSTS[1])))
+    script = {"GET": [error(kv.KV_UNAVAILABLE, "starting"), item(b"k", b"v")]}
+    with (
+        serving(script, at=f"{HOSTS[0]}:{port}"),
+        serving(script, at=f"{HOSTS[1]}:{port}"),
+        serving({"GET": error(kv.KV_DENIED, "denied")}, at=f"[::1]:{port}"),
+        connect(f"{NAME}:{port}", timeout=30) as store,
+    ):
+        assert store.get("k").value == b"v"
 
 
 @pytest.mark.needs("::1")

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import _socket
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 NAME = "store.test"
 HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.1")
-"""The addresses of `NAME`, as in tests/interop/c/several_addresses.c."""
+"""The IPv4 addresses of `NAME`, as in tests/interop/c/several_addresses.c."""
 
 
-def resolver() -> Callable[..., Any]:
+def resolver(hosts: Sequence[str] = HOSTS) -> Callable[..., Any]:
     """Return a replacement for `_socket.getaddrinfo`, which kvctl's shortcut uses too."""
     original = _socket.getaddrinfo
 
@@ -20,6 +20,6 @@ def resolver() -> Callable[..., Any]:
         flags = args[4] if len(args) > 4 else 0
         if host != NAME.encode() or flags & socket.AI_NUMERICHOST:
             return original(host, *args)
-        return [addrinfo for ip in HOSTS for addrinfo in original(ip, *args)]
+        return [addrinfo for ip in hosts for addrinfo in original(ip, *args)]
 
     return getaddrinfo
