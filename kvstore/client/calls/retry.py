@@ -367,8 +367,9 @@ class NodeSelector:
         self.preferred = self.addresses[0]
         # `localhost` is one node, and another user may listen at its second address.
         hosts = (a for a in self.addresses if not a.startswith(("unix:", "tcp://localhost:")))
-        self.rotations = {address: RotatingAddress(address) for address in hosts}
-        """The addresses whose host names may stand for several nodes."""
+        self._connect_addresses = {address: RotatingAddress(address) for address in hosts}
+        self.rotations = self._connect_addresses
+        """The addresses whose host names may stand for several nodes, which calls may try."""
         self._avoided: dict[str, tuple[float, float]] = {}
         """For each address: the time until which calls avoid it, and the length of that period."""
         self._slowness = 1.0
@@ -391,7 +392,11 @@ class NodeSelector:
 
     def connect_address(self, address: str) -> str:
         """Return `address` as a driver must pass it to `connect`, so that it can rotate."""
-        return self.rotations.get(address, address)
+        return self._connect_addresses.get(address, address)
+
+    def stay_with(self, other: NodeSelector) -> None:
+        """For each host name, use the node that `other` uses, even after it has failed."""
+        self._connect_addresses, self.rotations = other.rotations, {}
 
     def next_after(self, address: str) -> str:
         """Return the node to try after `address`."""

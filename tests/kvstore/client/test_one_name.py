@@ -12,10 +12,12 @@ from typing import Any
 import pytest
 
 import kvstore
-from kvstore._generated import kv
+from kvstore._generated import admin, kv
+from kvstore.client.admin import Admin
 from kvstore.errors import NodeUnreachableError, TlsHandshakeError
 from rpcgen_py import Server, TlsOptions
-from tests.kvstore.cli.scripted_server import ScriptedServer, error, item, serving
+from rpcgen_py.runtime.programs.program import GeneratedServer
+from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer, error, item, serving
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import python
 from tests.support.environment.certificates import Authority
@@ -107,6 +109,31 @@ async def test_late_failure_does_not_move_client_again(cluster: Cluster, port: i
         cluster.stop(first)
         await late
     assert "KV_GET" not in dict(third.received)
+
+
+def test_snapshot_stays_with_node_that_began_it(port: int) -> None:
+    class Source(GeneratedServer):
+        """A node that sends these chunks, and is unavailable in place of each None."""
+
+        version = admin.ADMIN_V1
+        procedure_methods = ((admin.ADMIN_V1.ADMIN_SNAPSHOT, "ADMIN_SNAPSHOT"),)
+
+        def __init__(self, *chunks: bytes | None) -> None:
+            self.chunks = [*chunks]
+
+        def ADMIN_SNAPSHOT(self, arg: Any, context: object) -> admin.admin_snapshot_reply:
+            if (data := self.chunks.pop(0)) is None:
+                failure = admin.admin_snapshot_result_default(*error(kv.KV_UNAVAILABLE, "stalled"))
+                return admin.admin_snapshot_reply(HEADER, failure)
+            ok = admin.admin_snapshot_ok(1, arg.offset, data, last=not self.chunks)
+            return admin.admin_snapshot_reply(HEADER, admin.admin_snapshot_result_KV_OK(ok))
+
+    with (
+        serving({}, Source(None, b"wrong"), at=f"{HOSTS[0]}:{port}"),
+        serving({}, Source(b"one", None, b"two"), at=f"{HOSTS[1]}:{port}"),
+        Admin(f"{NAME}:{port}", timeout=30) as client,
+    ):
+        assert [*client.snapshot()] == [b"one", b"two"]
 
 
 @pytest.mark.parametrize("names", [f"DNS:{NAME}", f"IP:{HOSTS[1]}"])
