@@ -111,7 +111,10 @@ async def test_late_failure_does_not_move_client_again(cluster: Cluster, port: i
     assert "KV_GET" not in dict(third.received)
 
 
-def test_snapshot_stays_with_node_that_began_it(port: int) -> None:
+def test_snapshot_stays_with_node_that_began_it(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    # However short the pause before a retry is, the call must not take the old connection.
+    monkeypatch.setattr("rpcgen_py.runtime.transport.blocking.client_stream._CHECK_AFTER", 60.0)
+
     class Source(GeneratedServer):
         """A node that sends these chunks, and is unavailable in place of each None."""
 
