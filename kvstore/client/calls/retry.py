@@ -156,6 +156,7 @@ class RetryPlan:
         self._hops = int(nodes.has_several and nodes.members.uses_tcp)
         self._tried_addresses: set[str] = set()
         self._failed_addresses: set[str] = set()
+        self._consecutive_failures = 0
         self._named_leader: str | None = None
         """The leader's address as reported by a node, to try after the configured addresses."""
         self._has_tried_member = False
@@ -230,8 +231,6 @@ class RetryPlan:
         self._avoid_failed_node(error, now)
         had_unknown_result, has_unknown_result = self._may_have_executed, error.may_have_executed
         self._may_have_executed = had_unknown_result or has_unknown_result
-        if isinstance(error, NODE_FAILURES):
-            self._failed_addresses.add(self._address)
         have_all_failed = self._failed_addresses.issuperset(
             (*nodes.addresses, *nodes.members.addresses)
         )
@@ -267,6 +266,11 @@ class RetryPlan:
         rotation = self._nodes.rotations.get(self._address)
         if rotation is not None and is_at_fault and not isinstance(error, NotLeaderError):
             rotation.move_on(self._attempt_time, now)
+        # A name for several nodes has failed for good only if they all fail, one after the other.
+        has_failed = isinstance(error, NODE_FAILURES)
+        self._consecutive_failures = self._consecutive_failures + 1 if has_failed else 0
+        if self._consecutive_failures >= (1 if rotation is None else rotation.address_count):
+            self._failed_addresses.add(self._address)
 
     def _choose_next_node(self, error: KvError, now: float) -> None:
         """Choose the next node, and a pause if all have been tried."""

@@ -40,6 +40,15 @@ class RotatingAddress(str):
         self._move_time = -inf
         self._cores: WeakSet[ClientCore] = WeakSet()
 
+    @property
+    def address_count(self) -> int:
+        """The number of the host's addresses.
+
+        A client that was given its socket has not looked them up, and assumes that there is one
+        more to move on to.
+        """
+        return self._count or 1 + (self._move_time > -inf)
+
     def sort(self, addrinfos: list[tuple[int, Any]]) -> list[tuple[int, Any]]:
         """Sort each family's addresses: the current one first, and the latest failure last."""
         families = [family for family, _ in addrinfos]

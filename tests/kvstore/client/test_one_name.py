@@ -14,7 +14,7 @@ import pytest
 import kvstore
 from kvstore._generated import admin, kv
 from kvstore.client.admin import Admin
-from kvstore.errors import NodeUnreachableError, TlsHandshakeError
+from kvstore.errors import NodeFailedError, NodeUnreachableError, TlsHandshakeError
 from rpcgen_py import Server, TlsOptions
 from rpcgen_py.runtime.programs.program import GeneratedServer
 from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer, error, item, serving
@@ -25,6 +25,8 @@ from tests.support.environment.host_names import HOSTS, NAME, resolver
 from tests.support.environment.ports import free_ports
 
 Connect = Callable[..., Any]
+
+PROJECT = Path(__file__).parents[3]
 
 KVCTL = """
 import _socket, sys
@@ -70,10 +72,33 @@ def test_kvctl_leaves_hung_node(cluster: Cluster, port: int, words: str) -> None
         store.put("k", "old")
         cluster.stop(cluster.nodes[0])
         with hung_node(port):
-            project = Path(__file__).parents[3]
-            result = python(KVCTL, f"--server={NAME}:{port}", *words.split(), cwd=project)
+            result = python(KVCTL, f"--server={NAME}:{port}", *words.split(), cwd=PROJECT)
     expected = "old\n" if words == "get k" else "OK (replicated to 3 nodes)\n"
     assert (result.returncode, result.stdout, result.stderr) == (0, expected, "")
+
+
+def test_failed_nodes_are_left(cluster: Cluster, port: int, connect: Connect) -> None:
+    first, second, third = cluster.nodes
+    for node in (first, second):
+        node.faults.extend(["failed"] * 1000)
+    third.faults.extend(["no_quorum"] * 2)
+    with connect(f"{NAME}:{port}", timeout=30) as store:
+        assert store.get("k") is None
+
+
+def test_each_failed_node_is_tried_once(cluster: Cluster, port: int, connect: Connect) -> None:
+    for node in cluster.nodes:
+        node.faults.extend(["failed"] * 2)
+    with connect(f"{NAME}:{port}", timeout=30) as store, pytest.raises(NodeFailedError):
+        store.get("k")
+    assert [len(node.faults) for node in cluster.nodes] == [1, 1, 1]
+
+
+def test_kvctl_leaves_failed_node(cluster: Cluster, port: int) -> None:
+    """The shortcut gets the error, so the client has not looked up the name yet."""
+    cluster.nodes[0].faults.extend(["failed"] * 1000)
+    result = python(KVCTL, f"--server={NAME}:{port}", "put", "k", "v", cwd=PROJECT)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_write_is_applied_once_across_addresses(
