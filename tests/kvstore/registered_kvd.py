@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import ClassVar
 
 from tests.kvstore.cluster import Kvd
 from tests.support.environment.network_namespaces import PrivateHost
@@ -15,6 +16,8 @@ class RegisteredKvd(Kvd):
     """A node on a private host that registers with rpcbind."""
 
     own_options = ()  # without --no-rpcbind
+    quick_settings: ClassVar[dict[str, float]] = {}
+    """None, because they need another program, and kvctl recognizes a node by the name `kvd`."""
 
     def __init__(self, host: PrivateHost, directory: Path, *options: str, port: int = 9001) -> None:
         super().__init__(directory, *options, port=port)
