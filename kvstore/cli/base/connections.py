@@ -45,7 +45,7 @@ def open_store(
     from kvstore.cli.base.store import LowLevelStore
 
     if servers and _needs_port(servers):
-        (servers,) = resolve_servers(argparse.Namespace(server=servers, timeout=options.timeout))
+        servers, *_ = resolve_servers(argparse.Namespace(server=servers, timeout=options.timeout))
     return LowLevelStore(*_store_arguments(options, servers, namespace))
 
 
@@ -261,7 +261,20 @@ def resolve_servers(options: argparse.Namespace, *, keep_all: bool = False) -> l
         raise next(
             result for result in reversed(results) if isinstance(result, NodeUnreachableError)
         )
-    return addresses
+    # An rpcbind still names its node when that has failed, so fall back on the name's other hosts.
+    return [*addresses, *filter(None, map(_shared_name, addresses))]
+
+
+def _shared_name(address: str) -> str | None:
+    """Return `NAME:PORT` if `address` came from the rpcbind of a name for several hosts."""
+    import socket
+
+    name = getattr(address, "asked_host", None)  # see `FoundAddress`
+    family = socket.AF_INET6 if "[" in address else socket.AF_INET
+    with suppress(OSError):  # for example, the name has no address of this family
+        if name and len(set(socket.getaddrinfo(name, None, family, socket.SOCK_STREAM))) > 1:
+            return f"{name}:{address.rpartition(':')[2]}"
+    return None
 
 
 def _needs_port(text: str) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
+from argparse import Namespace
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -13,15 +14,19 @@ import pytest
 
 import kvstore
 from kvstore._generated import admin, kv
+from kvstore.cli.base.connections import resolve_servers
+from kvstore.cli.main import PROGRAM
 from kvstore.client.admin import Admin
 from kvstore.errors import NodeFailedError, NodeUnreachableError, TlsHandshakeError
 from rpcgen_py import Server, TlsOptions
 from rpcgen_py.runtime.programs.program import GeneratedServer
+from rpcgen_py.runtime.wire.address import Address, FoundAddress
 from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer, error, item, serving
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import python
 from tests.support.environment.certificates import Authority
 from tests.support.environment.host_names import HOSTS, NAME, resolver
+from tests.support.environment.network_namespaces import run_in_process
 from tests.support.environment.ports import free_ports
 
 Connect = Callable[..., Any]
@@ -99,6 +104,21 @@ def test_kvctl_leaves_failed_node(cluster: Cluster, port: int) -> None:
     cluster.nodes[0].faults.extend(["failed"] * 1000)
     result = python(KVCTL, f"--server={NAME}:{port}", "put", "k", "v", cwd=PROJECT)
     assert (result.returncode, result.stderr) == (0, "")
+
+
+def test_kvctl_leaves_node_that_rpcbind_names(
+    cluster: Cluster, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def find(host: str, *_: object, **__: object) -> str:
+        return FoundAddress(Address("tcp", HOSTS[0], port), host, find)
+
+    monkeypatch.setattr("rpcgen_py.find", find)
+    cluster.stop(cluster.nodes[0])
+    result = run_in_process(PROGRAM.run, f"--server={NAME}", "put", "k", "v")
+    assert (result.returncode, result.stderr) == (0, "")
+    for host in ("localhost", HOSTS[0]):
+        options = Namespace(server=host, timeout=30)
+        assert resolve_servers(options) == [f"tcp://{HOSTS[0]}:{port}"]
 
 
 def test_write_is_applied_once_across_addresses(

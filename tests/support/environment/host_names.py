@@ -18,7 +18,7 @@ def resolver(hosts: Sequence[str] = HOSTS) -> Callable[..., Any]:
 
     def getaddrinfo(host: Any, *args: Any) -> Any:
         flags = args[4] if len(args) > 4 else 0
-        if host != NAME.encode() or flags & socket.AI_NUMERICHOST:
+        if host not in {NAME, NAME.encode()} or flags & socket.AI_NUMERICHOST:
             return original(host, *args)
         return [addrinfo for ip in hosts for addrinfo in original(ip, *args)]
 
