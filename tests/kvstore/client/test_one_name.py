@@ -91,7 +91,11 @@ def test_failed_nodes_are_left(cluster: Cluster, port: int, connect: Connect) ->
         assert store.get("k") is None
 
 
-def test_each_failed_node_is_tried_once(cluster: Cluster, port: int, connect: Connect) -> None:
+def test_each_failed_node_is_tried_once(
+    cluster: Cluster, port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # However slow this machine is, a retry follows soon enough for the connection's fast path.
+    monkeypatch.setattr("rpcgen_py.runtime.transport.blocking.client_stream._CHECK_AFTER", 60)
     for node in cluster.nodes:
         node.faults.extend(["failed"] * 2)
     with connect(f"{NAME}:{port}", timeout=30) as store, pytest.raises(NodeFailedError):
