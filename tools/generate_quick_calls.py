@@ -94,7 +94,8 @@ def record_calls(*addresses: str) -> tuple[bytes, bytes, bytes]:
 
 def main() -> None:
     """Write the module."""
-    get, session_open, put = zip(record_calls("a:1"), record_calls("a:1", "b:1"), strict=True)
+    first, second = "localhost:1", "localhost:2"
+    get, session_open, put = zip(record_calls(first), record_calls(first, second), strict=True)
     _, header_size = kv.unpack_kv_reply_header(bytes(1024), 0, 1024)
     no_extensions = bytes(4)  # the header's last field
     text = TEMPLATE.format(

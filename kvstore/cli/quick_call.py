@@ -54,9 +54,10 @@ def quick_call(words: list[str]) -> int | None:
         arguments = [*map(os.fsencode, rest[1:])]
         if not arguments[0] or sum(map(len, arguments)) > _MAX_ARGUMENT_BYTES:
             return None
-        connection = _connect(*first)
+        connection, address_count = _connect(*first)
         atexit.register(connection.close)  # not earlier, because the client may take it over
-        line = (_get if rest[0] == "get" else _put)(connection, bool(others), *arguments)
+        has_several = bool(others) or address_count > 1
+        line = (_get if rest[0] == "get" else _put)(connection, has_several, *arguments)
         sent_calls.clear()
         if line is None:
             sys.stderr.write("kvctl: no such key\n")
@@ -106,12 +107,12 @@ def _parse_address(server: str) -> tuple[bytes, int]:
     return host.encode("ascii"), int(port)  # a `str` would make Python import the IDNA codec
 
 
-def _connect(host: bytes, port: int) -> _socket.socket:
+def _connect(host: bytes, port: int) -> tuple[_socket.socket, int]:
     """Connect in a thread, because host name lookups have no timeout.
 
     The thread sends nothing, so no call can go out after the client has taken over.
     """
-    connections: list[_socket.socket] = []
+    connections: list[tuple[_socket.socket, int]] = []
     finished = allocate_lock()
     finished.acquire()
 
@@ -129,14 +130,15 @@ def _connect(host: bytes, port: int) -> _socket.socket:
     return connections[0]
 
 
-def _open_socket(host: bytes, port: int) -> _socket.socket:
-    """Return a connection to the first of the host's addresses that accepts one."""
-    for family, kind, _, _, sockaddr in _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM):
+def _open_socket(host: bytes, port: int) -> tuple[_socket.socket, int]:
+    """Connect to the first address that accepts. Also return how many are of its family."""
+    addrinfos = _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM)
+    for family, kind, _, _, sockaddr in addrinfos:
         connection = _socket.socket(family, kind)
         connection.settimeout(_TIMEOUT)
         # If nothing listens at an ephemeral port, a socket may connect to itself.
         if connection.connect_ex(sockaddr) == 0 and connection.getsockname() != sockaddr:
-            return connection
+            return connection, sum(addrinfo[0] == family for addrinfo in addrinfos)
         connection.close()
     raise ValueError(host)
 

@@ -35,6 +35,7 @@ from kvstore.errors import (
     UnknownResultError,
     WrongClusterError,
 )
+from rpcgen_py import parse_address
 from rpcgen_py.lowlevel import RotatingAddress
 
 if TYPE_CHECKING:
@@ -152,8 +153,11 @@ class RetryPlan:
         self._random = random
         self._max_node_wait = max_node_wait
         self._address = first_address or nodes.preferred
+        # With `hops`, a reinstalled node doesn't take in a client that has no cluster yet. Only the
+        # first attempt will show whether a host name stands for several nodes.
+        may_have_several = nodes.has_several or (nodes.rotations and not nodes.members.cluster_id)
         # Nodes name their leader by its TCP address.
-        self._hops = int(nodes.has_several and nodes.members.uses_tcp)
+        self._hops = 1 if may_have_several and nodes.members.uses_tcp else 0
         self._tried_addresses: set[str] = set()
         self._failed_addresses: set[str] = set()
         self._consecutive_failures = 0
@@ -275,6 +279,9 @@ class RetryPlan:
     def _choose_next_node(self, error: KvError, now: float) -> None:
         """Choose the next node, and a pause if all have been tried."""
         nodes = self._nodes
+        if self._hops and error.code is not None and nodes.is_one_node:
+            self._hops = 0  # so that the node serves or forwards the call
+            return
         if error.leader_address:
             leader = nodes.usable_leader(error.leader_address, now)
             if leader in nodes.addresses and leader not in self._tried_addresses:
@@ -354,6 +361,15 @@ def _as_no_reply(error: KvError) -> KvError:
     return no_reply
 
 
+def _has_name(address: str) -> bool:
+    """Return True if the host of an address is a name that may stand for several nodes.
+
+    `localhost` is one node, and another user may listen at its second address.
+    """
+    host = parse_address(address).host
+    return ":" not in host and host.strip("0123456789.") not in {"", "localhost"}
+
+
 class NodeSelector:
     """The configured nodes, tracking which one replied last and which recently failed to reply.
 
@@ -369,15 +385,18 @@ class NodeSelector:
         """True if there is more than one node, so that it matters which one leads."""
         self.members = members or Members(addresses)
         self.preferred = self.addresses[0]
-        # `localhost` is one node, and another user may listen at its second address.
-        hosts = (a for a in self.addresses if not a.startswith(("unix:", "tcp://localhost:")))
-        self._connect_addresses = {address: RotatingAddress(address) for address in hosts}
+        self._connect_addresses = {a: RotatingAddress(a) for a in self.addresses if _has_name(a)}
         self.rotations = self._connect_addresses
         """The addresses whose host names may stand for several nodes, which calls may try."""
         self._avoided: dict[str, tuple[float, float]] = {}
         """For each address: the time until which calls avoid it, and the length of that period."""
         self._slowness = 1.0
         self._slow_reply_time = -inf
+
+    @property
+    def is_one_node(self) -> bool:
+        """True if there is one address, and its host has not turned out to be several."""
+        return not self.has_several and all(r.address_count == 1 for r in self.rotations.values())
 
     @property
     def has_others(self) -> bool:

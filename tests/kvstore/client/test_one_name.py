@@ -91,6 +91,56 @@ def test_failed_nodes_are_left(cluster: Cluster, port: int, connect: Connect) ->
         assert store.get("k") is None
 
 
+@pytest.fixture
+def reinstalled(cluster: Cluster, port: int) -> Iterator[Cluster]:
+    """Yield a cluster of one node that has just started at the first address. The old one has k."""
+    with kvstore.connect(cluster.servers, timeout=30) as store:
+        store.put("k", "old")
+    cluster.stop(cluster.nodes[0])
+    cluster.leader = cluster.nodes[1]
+    stray = Cluster(size=1, cluster_id=8)
+    (node,) = stray.nodes
+    node.address = f"{HOSTS[0]}:{port}"
+    node.engine.seconds_with_leader = lambda: 0.0  # type: ignore[method-assign]
+    with stray:
+        yield stray
+
+
+@pytest.mark.parametrize("exactly_once", [True, False])
+def test_reinstalled_node_is_left(
+    reinstalled: Cluster, port: int, connect: Connect, exactly_once: bool
+) -> None:
+    with connect(f"{NAME}:{port}", timeout=30, exactly_once=exactly_once) as store:
+        store.put("k", "new")
+        assert store.get("k").key_version == 2
+
+
+@pytest.mark.parametrize("words", ["get k", "put k new"])
+def test_kvctl_leaves_reinstalled_node(reinstalled: Cluster, port: int, words: str) -> None:
+    result = python(KVCTL, f"--server={NAME}:{port}", *words.split(), cwd=PROJECT)
+    assert result.stdout == ("old\n" if words == "get k" else "OK (replicated to 3 nodes)\n")
+
+
+def test_new_node_serves_a_name_of_its_own(
+    reinstalled: Cluster, port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("_socket.getaddrinfo", resolver(HOSTS[:1]))
+    with connect(f"{NAME}:{port}", timeout=30) as store:
+        assert store.get("k") is None
+
+
+def test_follower_forwards_first_write_for_a_name_of_its_own(
+    cluster: Cluster, port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader's address may be of no use to the client."""
+    monkeypatch.setattr("_socket.getaddrinfo", resolver(HOSTS[1:2]))
+    with connect(f"{NAME}:{port}", timeout=30, exactly_once=False) as store:
+        store.put("k", "v")
+    leader, follower, _ = cluster.nodes
+    assert [header.hops for name, header in follower.received if name == "KV_PUT"] == [1, 0]
+    assert "KV_PUT" not in dict(leader.received)
+
+
 def test_each_failed_node_is_tried_once(
     cluster: Cluster, port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
