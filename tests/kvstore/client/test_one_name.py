@@ -119,6 +119,7 @@ def test_reinstalled_node_is_left(
 def test_kvctl_leaves_reinstalled_node(reinstalled: Cluster, port: int, words: str) -> None:
     result = python(KVCTL, f"--server={NAME}:{port}", *words.split(), cwd=PROJECT)
     assert result.stdout == ("old\n" if words == "get k" else "OK (replicated to 3 nodes)\n")
+    assert not reinstalled.headers("KV_PUT")
 
 
 def test_new_node_serves_a_name_of_its_own(

@@ -256,6 +256,7 @@ def test_repeatable_call_reserves_time_for_retry() -> None:
     assert make_plan(NodeSelector([A, B]), repeatable=True).next(1.0) == Attempt(A, 1.5, 0.5, 1)
     assert make_plan(NodeSelector([A, B]), repeatable=False).next(1.0) == Attempt(A, 4.0, 0.5, 1)
     assert make_plan(NodeSelector([A]), repeatable=True).next(1.0) == Attempt(A, 3.0, 3.0, 1)
+    assert make_plan(NodeSelector([A]), repeatable=False).next(1.0) == Attempt(A, 4.0, 4.0, 1)
 
 
 @pytest.mark.parametrize(
@@ -273,7 +274,6 @@ def test_only_a_name_may_be_several_nodes(address: str, hops: int) -> None:
     assert make_plan(nodes, repeatable=True).next(1.0) == Attempt(address, 3.0, 3.0, hops)
     nodes.members.adopt_cluster(7)
     assert make_plan(nodes, repeatable=True).next(1.0) == Attempt(address, 3.0, 3.0, 0)
-    assert make_plan(NodeSelector([A]), repeatable=False).next(1.0) == Attempt(A, 4.0, 4.0, 0)
 
 
 @given(
