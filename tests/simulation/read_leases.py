@@ -41,7 +41,8 @@ class ReadLeaseChecker:
         self._promises: dict[int, _Promise] = {}
         # (voter, candidate, term, is_pre_vote) of the requests that no promise stood against
         self._grantable: set[tuple[int, int, int, bool]] = set()
-        self._newest_term = 0
+        # Node → the newest term in which it was elected
+        self._led_terms: dict[int, int] = {}
 
     def _holder(self) -> NodeMember | None:
         """Return a leader whose lease is valid."""
@@ -65,7 +66,7 @@ class ReadLeaseChecker:
             holder = self._relying_leader(member)
             if holder is None or message.term + message.is_pre_vote <= holder.term:
                 self._grantable.add((member.id, message.from_, message.term, message.is_pre_vote))
-        if message.term < self._newest_term and (holder := self._holder()):
+        if message.term < max(self._led_terms.values(), default=0) and (holder := self._holder()):
             self._counts["late messages during a read lease"] += message.term < holder.term
 
     def on_send(self, member: NodeMember, message: Message) -> None:
@@ -83,7 +84,7 @@ class ReadLeaseChecker:
     def on_new_role(self, member: NodeMember) -> None:
         """Check a node that has just changed its role, its leader or its term."""
         if member.is_leader and self._is_safe:
-            self._newest_term = member.term
+            self._led_terms[member.id] = member.term
             self._check_no_other_lease(member)
         if isinstance(member.core.role, Candidate):
             self._counts["elections during a read lease"] += self._holder() is not None
@@ -131,10 +132,15 @@ class ReadLeaseChecker:
         leader.read(kv.KV_LEASE, 0, timeout, on_permission=lambda _: None, on_error=lambda _: None)
 
     def _check_no_other_lease(self, leader: NodeMember) -> None:
-        """Check that no reader on another host, even of a dead node, still trusts a read lease."""
+        """Check that no reader, even of a dead node, still trusts the lease of an earlier leader.
+
+        A later leader may have one: late votes can elect a node whose term is already over for the
+        majority, so that it can commit nothing.
+        """
         world = self._world
         for node in world.nodes.values():
-            if node is not leader and node.segment and world.model.reader_of(node).is_leased():
+            is_earlier = self._led_terms.get(node.id, 0) < leader.term
+            if is_earlier and node.segment and world.model.reader_of(node).is_leased():
                 world.report_violation(
                     f"{leader.id} is elected while {node.id} permits a read by lease"
                 )
