@@ -164,6 +164,7 @@ def test_cache_prints_reported_counters(server: str) -> None:
         "entries": None,
         "slots": None,
         "semaphore_error": None,
+        "error": "",
     }
     titles, row = kvctl("cache", server=server).stdout.split(b"\n")[:2]
     assert titles.split()[:3] == [b"SERVER", b"NODE", b"ID"]
@@ -173,4 +174,5 @@ def test_cache_prints_reported_counters(server: str) -> None:
 @pytest.mark.timed
 def test_cache_of_unreachable_server_fails() -> None:
     result = kvctl("cache", "--timeout=1", server="localhost:1")
-    assert (result.stdout, result.returncode) == (b"", ExitCode.UNAVAILABLE)
+    _, row = result.stdout.splitlines()
+    assert ({*row.split()}, result.returncode) == ({b"localhost:1", b"-"}, ExitCode.UNAVAILABLE)
