@@ -279,7 +279,7 @@ class RetryPlan:
     def _choose_next_node(self, error: KvError, now: float) -> None:
         """Choose the next node, and a pause if all have been tried."""
         nodes = self._nodes
-        if self._hops and error.code is not None and nodes.is_one_node:
+        if self._hops and error.code in {kv.KV_NOT_LEADER, kv.KV_UNAVAILABLE} and nodes.is_one_node:
             self._hops = 0  # so that the node serves or forwards the call
             return
         if error.leader_address:
