@@ -1,0 +1,196 @@
+/*
+ * The C client of sunrpc-kv, a replicated key-value store. It works from C99 and C++:
+ *
+ *     cc app.c $(pkg-config --cflags --libs sunrpc-kv)
+ *
+ * Keys and values are bytes, which may include NUL. A key has 1 to 8,192 bytes, and a value up to
+ * 1.5 MiB. Each write gets a revision, which is higher than that of all earlier writes.
+ *
+ * Memory. The library keeps no pointer that you pass to it. A result that it stores through a `**`
+ * argument is one block, even if it is a list, so you release it with one free(). After an error it is
+ * NULL. A `const char *` that a function returns belongs to the store, and changes with the next call.
+ *
+ * Errors. A call tries one node after the other until its timeout, and applies a write at most once.
+ * It returns one of the codes below, and kv_store_error says what to do. The store stays usable after
+ * every error. Before you repeat a failed write, ask kv_store_may_have_happened.
+ *
+ * Threads and fork. The library starts no thread. Only one thread may use a store at a time, so open
+ * one for each thread. After a fork, parent and child can both keep using a store, even if the child
+ * closes its inherited descriptors, unless another thread was in a call on that store.
+ *
+ * Signals. The library changes neither handlers nor the mask, and never raises SIGPIPE, prints or exits.
+ * Your handlers run during a call, which then continues; only a watch returns early. Don't call the
+ * library from a handler.
+ */
+#ifndef KV_STORE_H
+#define KV_STORE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+#define KV_STORE_VERSION 100 /* of this header: major * 10000 + minor * 100 + patch */
+int kv_store_version(void);  /* of the library that is loaded */
+
+/* The codes. Positive ones are those of kv.x, which lists a few rare ones, too. */
+#define KV_OK 0
+#define KV_NOT_FOUND 1     /* the key does not exist */
+#define KV_INVALID 2       /* an argument is wrong, such as an empty key or a NULL pointer */
+#define KV_TOO_LARGE 3     /* a key or a value exceeds its limit */
+#define KV_COMPACTED 4     /* a watch or a list needs changes that are gone; list the keys again */
+#define KV_WRONG_CLUSTER 8 /* every node now belongs to another cluster; a new store would use that */
+#define KV_DENIED 9        /* the policy forbids the call, or the password or a certificate is wrong */
+#define KV_NO_SPACE 19     /* the cluster is full; deletes still work */
+#define KV_UNAVAILABLE 21  /* no node could serve the call in time; try again later */
+#define KV_FAILED 22       /* every node has failed, and needs an operator */
+#define KV_CONFLICT (-1)   /* somebody else has written the key, so nothing was written */
+#define KV_NO_MEMORY (-2)  /* malloc has failed in this process */
+#define KV_BAD_REPLY (-3)  /* the server is not a node of the store, or its reply is malformed */
+
+/* Pass a string as the two arguments of a key or a value. This evaluates `text` twice. */
+#define KV_STRING(text) (text), strlen(text)
+
+/* ------------------------------------------------------------------------------- the store */
+
+typedef struct kv_store kv_store;
+
+/* Zero or NULL selects the default. The comments name the variable that kvctl reads for an option. */
+typedef struct {
+    uint64_t timeout_ms;    /* KVCTL_TIMEOUT: for a call with all its retries; 5,000 by default. A slow
+                               name server can add its own delay. */
+    uint64_t max_age_ms;    /* allow reads this old, and so from shared memory; see kv_store_read */
+    uint64_t cluster_id;    /* accept no other cluster; by default, the first one that has a leader */
+    const char *name_space; /* KVCTL_NAMESPACE: the name of a separate set of keys */
+    const char *user;       /* KVCTL_USER: an account; needs TLS, except on loopback or a Unix socket */
+    const char *password;   /* KVCTL_PASSWORD */
+    bool use_tls;           /* KVCTL_TLS: encrypt TCP connections, or fail; the options below imply it */
+    const char *tls_ca;     /* KVCTL_TLS_CA: a PEM file of authorities; by default, the system's */
+    const char *tls_cert;   /* KVCTL_TLS_CERT: a PEM file with your certificate, if nodes ask for one */
+    const char *tls_key;    /* KVCTL_TLS_KEY: its key, unless that is in the same file */
+    const char *tls_server_name; /* KVCTL_TLS_SERVER_NAME: to expect instead of each node's host */
+} kv_store_options;
+
+/* Call kv_store_open instead. The size lets later releases append options. */
+kv_store *kv_store_open_sized(const char *servers, const kv_store_options *options, size_t options_size);
+
+/*
+ * Return a store. It connects on first use, so the nodes need not be running yet. `options` may be NULL.
+ *
+ * `servers` is a comma-separated list of up to 64 addresses: HOST:PORT, [IPV6]:PORT, /SOCKET, or a HOST
+ * whose rpcbind knows the port. Calls also learn the other members, and fall back on them. If `servers`
+ * is NULL, it is KVCTL_SERVER, or else localhost:9001, and unset options come from their variables.
+ *
+ * On failure, return NULL and set errno to EINVAL or ENOMEM; kv_store_error(NULL) then says why. All
+ * functions accept that NULL, and fail with the same text, so you can leave the check to the first call.
+ */
+static inline kv_store *kv_store_open(const char *servers, const kv_store_options *options)
+{
+    return kv_store_open_sized(servers, options, sizeof *options);
+}
+
+/* Close the connection and free the store. Keys with a TTL stay until they expire. */
+void kv_store_close(kv_store *store);
+
+/* Return why the last call failed, or "" if it returned KV_OK. The text is for people; don't parse it. */
+const char *kv_store_error(const kv_store *store);
+
+/* Return whether the last call was a write that failed, but may have been applied or may still be. */
+bool kv_store_may_have_happened(const kv_store *store);
+
+/* ------------------------------------------------------------------------------- reads */
+
+/* A key with its value. Only the library creates items, so later releases can append fields. */
+typedef struct kv_store_item {
+    struct kv_store_item *next; /* in the same block; NULL after the last */
+    const char *key, *value;    /* each followed by a NUL; in a watch, a NULL value means a delete */
+    size_t key_size, value_size;
+    uint64_t revision; /* of the key's last write */
+} kv_store_item;
+
+/*
+ * Read a key with its revision, or return KV_NOT_FOUND. The result reflects every write that was
+ * acknowledged before the call.
+ *
+ * With the option `max_age_ms`, it may miss writes younger than that, but none that this store has made,
+ * listed or watched. Hot keys then come from the shared memory of a node on this host, provided that it
+ * is among `servers`, that you run as its user or in its --cache-group, and that `user` is not set.
+ */
+int kv_store_read(kv_store *store, const void *key, size_t key_size, kv_store_item **item);
+
+/* Read only the value. It is followed by a NUL, which `*value_size` (may be NULL) doesn't count. */
+int kv_store_get(kv_store *store, const void *key, size_t key_size, char **value, size_t *value_size);
+
+/* Return why the last get or read did not come from shared memory, or "" if it did. */
+const char *kv_store_miss_reason(const kv_store *store);
+
+/* With `max_age_ms`, make all later gets and reads reflect this write, which another store has made. */
+void kv_store_require_revision(kv_store *store, uint64_t revision);
+
+/*
+ * Read all keys with a prefix, which may be empty, in byte order. If there are none, the code is KV_OK
+ * and `*items` is NULL. The list is always current, and all of it is from one revision, which you get in
+ * `*revision` (may be NULL; 0 after an error). The timeout applies to each page of up to 10,000 keys.
+ */
+int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_store_item **items,
+                  uint64_t *revision);
+
+#define KV_STORE_PREFIX 1u /* for `flags`: watch all keys that begin with `key`; with 0, only that key */
+
+/*
+ * Wait up to `wait_ms` for changes after `*revision`, return them oldest first, and advance `*revision`
+ * past them. Begin with the revision of a list, or with 0 for now. `*revision` stays valid after errors,
+ * so if you keep calling, you get every change once, and never only a part of a transaction.
+ *
+ * If nothing changes in time, or a signal handler runs, the code is KV_OK and `*changes` is NULL. After
+ * KV_COMPACTED, which also follows a restore from a backup, you have missed changes: list the keys
+ * again. In an outage, the call fails once no node has served it for the store's timeout.
+ */
+int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned flags, uint64_t *revision,
+                   uint64_t wait_ms, kv_store_item **changes);
+
+/* ------------------------------------------------------------------------------- writes */
+
+/* Set a key, and remove its TTL. `*revision` (may be NULL) is the write's, or 0 after an error. */
+int kv_store_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t value_size,
+                 uint64_t *revision);
+
+/* Set a key that the cluster deletes after `ttl_ms`, or somewhat later. With 0, it never does. */
+int kv_store_put_ttl(kv_store *store, const void *key, size_t key_size, const void *value,
+                     size_t value_size, uint64_t ttl_ms, uint64_t *revision);
+
+/*
+ * Compare and swap: do as kv_store_put_ttl if the key's revision is `if_revision`, or else return
+ * KV_CONFLICT. With an `if_revision` of 0, the key must not exist.
+ */
+int kv_store_put_if(kv_store *store, const void *key, size_t key_size, const void *value,
+                    size_t value_size, uint64_t if_revision, uint64_t ttl_ms, uint64_t *revision);
+
+/* Delete a key, or return KV_NOT_FOUND if it does not exist. */
+int kv_store_delete(kv_store *store, const void *key, size_t key_size);
+
+/* Delete a key if its revision is `if_revision`. If it has another, or is gone, return KV_CONFLICT. */
+int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64_t if_revision);
+
+/*
+ * Keep a key alive for `ttl_ms` more. Begin with `*lease` set to 0, and repeat the call after each third
+ * of that time, also after errors, with the same key, TTL and `lease`. To unregister, delete the key.
+ *
+ * The first call puts the key, even if it exists. Later ones renew it without waking watchers, and put
+ * it again if it has expired, was deleted, or `value` has changed. While the key holds somebody else's
+ * put, they return KV_CONFLICT. A renewal tries several nodes within half of `ttl_ms`. You need the
+ * rights to read and write the key.
+ */
+int kv_store_register(kv_store *store, const void *key, size_t key_size, const void *value,
+                      size_t value_size, uint64_t ttl_ms, uint64_t *lease);
+
+/* For transactions, shared leases, ranges and old revisions, see kv_store_call.h. */
+
+#ifdef __cplusplus
+}
+#endif
+#endif
