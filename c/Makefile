@@ -29,6 +29,7 @@ $(BUILD)/$(SHARED): $(OBJECTS)
 	$(CC) $(CFLAGS) $(LDFLAGS) -shared -Wl,-soname,$(SONAME) $^ $(LIBS) -o $@
 
 # The archive holds one object with local symbols, so that a program can have its own codecs for kv.x.
+# The file `libs` tells a build without pkg-config what else to link.
 $(BUILD)/libsunrpc-kv.a: $(OBJECTS)
 	$(CC) $(filter -m% --target=%,$(CFLAGS)) -r -nostdlib $^ -o $(BUILD)/sunrpc-kv.o
 	$(OBJCOPY) --localize-hidden $(BUILD)/sunrpc-kv.o

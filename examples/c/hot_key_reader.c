@@ -7,39 +7,39 @@
  */
 
 #include <stdio.h>
-#include <string.h>
+#include <stdlib.h>
 
-#include "kv_cache.h"
+#include <kv_store.h>
 
 enum { EXIT_NOT_FOUND = 1, EXIT_USAGE, EXIT_UNAVAILABLE, EXIT_DENIED }; /* as with kvctl */
 enum { READS = 10000, MAX_AGE_MS = 1000 };
 
 int main(int argc, char **argv)
 {
-    kv_cache *cache = argc == 3 ? kv_cache_open(argv[1], NULL) : NULL;
-    if (cache == NULL) {
+    if (argc != 3) {
         fputs("usage: hot_key_reader SERVER[,SERVER...] KEY\n"
               "A server is HOST, HOST:PORT, or the path of a Unix socket.\n", stderr);
         return EXIT_USAGE;
     }
-
+    kv_store *store = kv_store_open(argv[1], &(kv_store_options) {.max_age_ms = MAX_AGE_MS});
     const char *key = argv[2];
-    kv_cache_result result;
-    int hits = 0;
+    char *value = NULL;
+    int code = KV_OK, hits = 0;
     for (int i = 0; i < READS; i++) {
-        int code = kv_cache_get(cache, key, strlen(key), MAX_AGE_MS, &result);
+        free(value);
+        code = kv_store_get(store, KV_STRING(key), &value, NULL);
         if (code != KV_OK && code != KV_NOT_FOUND) {
-            fprintf(stderr, "%s\n", result.error);
-            kv_cache_close(cache);
-            return code == KV_UNAVAILABLE ? EXIT_UNAVAILABLE : EXIT_DENIED;
+            fprintf(stderr, "%s\n", kv_store_error(store));
+            kv_store_close(store);
+            return code == KV_INVALID ? EXIT_USAGE : code == KV_DENIED ? EXIT_DENIED : EXIT_UNAVAILABLE;
         }
-        hits += result.is_hit;
+        hits += *kv_store_miss_reason(store) == '\0';
     }
-    printf("%s: %s\n", key, result.value ? result.value : "no such key");
+    printf("%s: %s\n", key, value ? value : "no such key");
     printf("%d of %d reads came from shared memory\n", hits, READS);
-    if (!result.is_hit) /* for example, no node runs on this host */
-        puts(result.miss_reason);
-    int exit_code = result.value ? 0 : EXIT_NOT_FOUND;
-    kv_cache_close(cache);
-    return exit_code;
+    if (*kv_store_miss_reason(store) != '\0') /* for example, no node runs on this host */
+        puts(kv_store_miss_reason(store));
+    free(value);
+    kv_store_close(store);
+    return code == KV_OK ? 0 : EXIT_NOT_FOUND;
 }

@@ -1,0 +1,204 @@
+/* Reads with a maximum age: from the segment of a node on this host, or after a miss from a node. */
+
+#include <stdio.h>
+#include <unistd.h>
+
+#include "segment.h"
+
+/* The search for a segment at one of the configured nodes. */
+struct lookup {
+    int64_t next_time, pause;
+    bool is_remote;
+    char problem[TEXT_BYTES];
+};
+
+struct hot_keys {
+    struct segment segment;
+    size_t local;        /* the segment's node */
+    int64_t avoid_until; /* if it has failed us, until its segment is at least this recent */
+    uint8_t name[1 + KV_NAME_MAX + KV_KEY_MAX];
+    crc_table crc_table;
+    char miss_reason[TEXT_BYTES];
+    struct lookup lookups[];
+};
+
+struct hot_keys *hot_keys_open(const kv_store *store)
+{
+    struct hot_keys *hot = calloc(1, sizeof *hot + store->cluster.configured_count * sizeof(struct lookup));
+    if (hot != NULL) {
+        hot->name[0] = strlen(store->name_space);
+        memcpy(hot->name + 1, store->name_space, hot->name[0]);
+        fill_crc_table(hot->crc_table);
+    }
+    return hot;
+}
+
+void hot_keys_close(struct hot_keys *hot)
+{
+    if (hot != NULL)
+        segment_close(&hot->segment);
+    free(hot);
+}
+
+void kv_store_require_revision(kv_store *store, uint64_t revision)
+{
+    if (store != NULL) {
+        store->required_at = now();
+        store->min_revision = MAX(store->min_revision, revision);
+    }
+}
+
+const char *kv_store_miss_reason(const kv_store *store)
+{
+    return store ? store->miss_reason : kv_store_error(NULL);
+}
+
+static bool is_alive(const struct segment *segment)
+{
+    return now() < segment_time(segment, ALIVE_UNTIL);
+}
+
+/* Switch to the segment in a node's status. Return why that failed, or NULL. */
+static const char *switch_segment(kv_store *store, const kv_status_reply *reply)
+{
+    struct hot_keys *hot = store->hot_keys;
+    if (reply->result.code != KV_OK)
+        return reply->result.kv_status_result_u.error.message;
+    if (reply->result.kv_status_result_u.ok.leader.id != 0)
+        cluster_adopt(&store->cluster, reply->header.cluster_id);
+    if (reply->header.cluster_id != store->cluster.id)
+        return "it has no leader; check kvctl status";
+    struct segment segment = {.crc_table = (const uint32_t (*)[256]) hot->crc_table};
+    const char *problem = segment_open(&segment, reply);
+    if (problem == NULL) {
+        segment_close(&hot->segment);
+        hot->segment = segment;
+    }
+    return problem;
+}
+
+/* Ask a node for its segment, and leave most of the time for the read. Return whether we have it. */
+static bool ask_for_segment(kv_store *store, struct address *node, struct lookup *lookup)
+{
+    int64_t timeout = MIN(store->timeout / 10, SECOND / 2);
+    struct connection connection = {.security = &store->security,
+                                    .limits = {timeout, timeout, now() + timeout, 0, false}};
+    kv_status_reply *reply = NULL;
+    bool has_reply = connection_open(&connection, node) == KV_OK &&
+                     cluster_ask_status(store, &connection, &reply) == KV_OK;
+    socket_close(&connection);
+    store->deadline += connection.lookup_time;
+    const char *problem = has_reply ? switch_segment(store, reply) : connection.problem;
+    lookup->is_remote = problem == SEGMENT_NOT_HERE;
+    snprintf(lookup->problem, TEXT_BYTES, "%s: %.1200s", node->text,
+             problem ? problem : "it is not updating its segment");
+    free(reply);
+    return problem == NULL;
+}
+
+/* Look for a node on this host. An address doesn't tell, so try to open each node's segment. */
+static void find_segment(kv_store *store)
+{
+    struct hot_keys *hot = store->hot_keys;
+    size_t count = store->cluster.configured_count;
+    int64_t deadline = now() + store->timeout / 4;
+    char *path = hot->segment.path;
+    if (path[0] != '\0' && access(path, F_OK) != 0) { /* its node has stopped or restarted */
+        path[0] = '\0';
+        hot->lookups[hot->local].next_time = 0;
+    }
+    for (size_t i = 0; i < count && now() < deadline; i++) {
+        size_t index = (hot->local + i) % count;
+        struct lookup *lookup = &hot->lookups[index];
+        int64_t start = now();
+        if (start < lookup->next_time)
+            continue;
+        if (ask_for_segment(store, &store->cluster.nodes[index], lookup)) {
+            hot->local = index;
+            hot->avoid_until = lookup->pause = 0;
+            lookup->next_time = now() + SECOND / 2;
+            return;
+        }
+        /* Each lookup delays a read, so ask rarely, unless the node is replacing our segment. */
+        bool was_local = i == 0 && hot->segment.data != NULL && path[0] == '\0';
+        lookup->pause = was_local ? SECOND : lookup->is_remote ? 10 * SECOND
+                                           : MIN(lookup->pause + SECOND / 2, 10 * SECOND);
+        lookup->next_time = now() + lookup->pause + (now() - start) * (was_local ? 2 : 20);
+    }
+}
+
+/* Return why there is no live segment, with the problem of each node that may be local. */
+static const char *explain_no_segment(struct hot_keys *hot, size_t count)
+{
+    size_t size = 0;
+    for (struct lookup *lookup = hot->lookups; lookup < hot->lookups + count && size < TEXT_BYTES; lookup++)
+        if (!lookup->is_remote && lookup->problem[0] != '\0')
+            size += snprintf(hot->miss_reason + size, TEXT_BYTES - size, "%s%s", size ? " | " : "",
+                             lookup->problem);
+    return size > 0 ? hot->miss_reason : hot->lookups[0].problem;
+}
+
+static int get_from_nodes(kv_store *store, const void *key, size_t key_size, void **reply)
+{
+    struct hot_keys *hot = store->hot_keys;
+    kv_get_args arguments = {.key = {key_size, (char *) key}, .header = {
+        .consistency = KV_SERIALIZABLE, .max_age_ms = store->max_age_ms, .min_revision = store->min_revision}};
+    /* A restored etcd reuses revisions, so a node that is cut off can't vouch for an old one. Ask for a
+       state that is younger than the write instead. The node's clock may run 0.1% slower. */
+    int64_t write_age_ms = (now() - store->required_at) / MILLISECOND * 999 / 1000;
+    if (store->cluster.uses_etcd && store->min_revision != 0 && write_age_ms > 1000) {
+        arguments.header.min_revision = 0;
+        arguments.header.max_age_ms = MIN(store->max_age_ms, write_age_ms);
+    }
+    /* A node caches only the keys that it serves, so prefer the local one. */
+    bool is_local = is_alive(&hot->segment) && segment_time(&hot->segment, KNOWN_AT) >= hot->avoid_until;
+    if (is_local)
+        store->cluster.current = hot->local;
+    int code = store_call(store, KV_GET, &arguments, reply);
+    if (is_local && store->cluster.current != hot->local)
+        hot->avoid_until = now() + SECOND;
+    if (code == KV_FUTURE_REVISION) { /* after a restore; a linearizable read satisfies any bound */
+        free(*reply);
+        arguments.header = (kv_request_header) {0};
+        code = store_call(store, KV_GET, &arguments, reply);
+        if (code == KV_OK || code == KV_NOT_FOUND)
+            store->min_revision = ((any_reply *) *reply)->header.revision;
+    }
+    return code;
+}
+
+int hot_keys_get(kv_store *store, const void *key, size_t key_size, kv_item *item, void **reply)
+{
+    struct hot_keys *hot = store->hot_keys;
+    struct segment *segment = &hot->segment;
+    size_t size = 1 + hot->name[0] + key_size;
+    memcpy(hot->name + 1 + hot->name[0], key, key_size);
+    if (segment->data != NULL && segment->header[CLUSTER] != store->cluster.id)
+        segment_close(segment); /* our writes no longer change it */
+    const char *miss = segment_read(segment, store, hot->name, size, item);
+    if (miss != NULL)
+        store->deadline = now() + store->timeout;
+    if (miss != NULL && store->security.user[0] != '\0') {
+        miss = "accounts do not use shared memory, because it cannot check their rights";
+    } else if (miss != NULL && !is_alive(segment)) {
+        find_segment(store);
+        miss = is_alive(segment) && segment->header[CLUSTER] == store->cluster.id
+             ? segment_read(segment, store, hot->name, size, item)
+             : explain_no_segment(hot, store->cluster.configured_count);
+    }
+    store->miss_reason = miss ? miss : "";
+    segment_count(segment, miss ? MISSES : HITS);
+    if (miss == NULL) {
+        item->key.key_val = (char *) key;
+        item->key.key_len = key_size;
+        return item->value.value_val ? KV_OK : store_fail(store, KV_NOT_FOUND, "key not found");
+    }
+
+    segment_count(segment, FALLBACKS);
+    int code = get_from_nodes(store, key, key_size, reply);
+    if (code == KV_OK)
+        *item = ((kv_get_reply *) *reply)->result.kv_get_result_u.item;
+    if (segment->data && !segment_has_room(segment, size + (code == KV_OK ? item->value.value_len : 0)))
+        store->miss_reason = "the key and its value do not fit into a slot; raise kvd --cache-slot-size";
+    return code;
+}

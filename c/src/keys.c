@@ -1,0 +1,400 @@
+/* The operations on keys in kv_store.h, as calls of kv.x. */
+
+#include <inttypes.h>
+
+#include "store.h"
+
+#define OPAQUE(bytes, size) {(size), (char *) (bytes)} /* the initializer of an opaque<> */
+#define RESULT(name, reply) (&((kv_##name##_reply *) (reply))->result.kv_##name##_result_u)
+#define LEASE_OF_KEYS UINT64_C(0x6000000000000000) /* with these bits, a lease ends with its last key */
+#define REVOKE_TIMEOUT (500 * MILLISECOND)
+
+/* Begin a function. A key may be empty only if it is a prefix. */
+static int begin(kv_store *store, const void *key, size_t size, bool is_prefix, bool has_pointers)
+{
+    int code = store_begin(store, has_pointers && (key != NULL || size == 0));
+    if (code == KV_OK && size > KV_KEY_MAX)
+        return store_fail(store, KV_TOO_LARGE, "the key has %zu bytes; use at most %d", size, KV_KEY_MAX);
+    if (code == KV_OK && size == 0 && !is_prefix)
+        return store_fail(store, KV_INVALID, "the key is empty; use at least one byte");
+    return code;
+}
+
+static int fail_without_memory(kv_store *store)
+{
+    return store_fail(store, KV_NO_MEMORY, "out of memory for the result; free some, and retry");
+}
+
+static int fail_without_progress(kv_store *store)
+{
+    return store_fail(store, KV_BAD_REPLY, "the node's cursor does not advance; see its log");
+}
+
+/* ------------------------------------------------------------------------------- items */
+
+/* A block in which each item is followed by its key and value. It gets its pointers once it is whole. */
+struct item_list {
+    char *block;
+    size_t size, capacity;
+};
+
+static size_t item_size(size_t key_size, size_t value_size)
+{
+    return (sizeof(kv_store_item) + key_size + 1 + value_size + 1 + 7) / 8 * 8;
+}
+
+static int append_item(kv_store *store, struct item_list *list, const kv_item *source, bool is_deleted)
+{
+    size_t key_size = source->key.key_len, value_size = is_deleted ? 0 : source->value.value_len;
+    size_t size = list->size + item_size(key_size, value_size);
+    if (size > list->capacity) {
+        list->capacity = MAX(size, list->capacity + list->capacity / 2);
+        char *block = list->block ? realloc(list->block, list->capacity) : malloc(list->capacity);
+        if (block == NULL)
+            return fail_without_memory(store);
+        list->block = block;
+    }
+    kv_store_item *item = (kv_store_item *) (list->block + list->size);
+    *item = (kv_store_item) {NULL, NULL, is_deleted ? NULL : "", key_size, value_size, source->mod_revision};
+    char *value = mempcpy(item + 1, source->key.key_val, key_size);
+    *value++ = '\0';
+    *(char *) mempcpy(value, source->value.value_val, value_size) = '\0';
+    list->size = size;
+    return KV_OK;
+}
+
+/* Link the items up to a revision, and return the first. After an error, or without any, return NULL. */
+static kv_store_item *finish_items(struct item_list *list, int code, uint64_t max_revision)
+{
+    kv_store_item *first = NULL, **link = &first;
+    for (size_t offset = 0; code == KV_OK && offset < list->size;) {
+        kv_store_item *item = (kv_store_item *) (list->block + offset);
+        if (item->revision > max_revision)
+            break;
+        item->key = (char *) (item + 1);
+        item->value = item->value ? item->key + item->key_size + 1 : NULL;
+        *link = item;
+        link = &item->next;
+        offset += item_size(item->key_size, item->value_size);
+    }
+    if (first == NULL)
+        free(list->block);
+    return first;
+}
+
+/* ------------------------------------------------------------------------------- reads */
+
+static int get_current(kv_store *store, const void *key, size_t key_size, kv_item *item, void **reply)
+{
+    int code = store_call(store, KV_GET, &(kv_get_args) {.key = OPAQUE(key, key_size)}, reply);
+    if (code == KV_OK)
+        *item = RESULT(get, *reply)->item;
+    return code;
+}
+
+static int get(kv_store *store, const void *key, size_t key_size, kv_item *item, void **reply)
+{
+    if (store->max_age_ms != 0)
+        return hot_keys_get(store, key, key_size, item, reply);
+    store->miss_reason = "the option max_age_ms is 0";
+    return get_current(store, key, key_size, item, reply);
+}
+
+int kv_store_read(kv_store *store, const void *key, size_t key_size, kv_store_item **item)
+{
+    struct item_list list = {0};
+    kv_item source;
+    void *reply = NULL;
+    int code = begin(store, key, key_size, false, item != NULL);
+    if (code == KV_OK && (code = get(store, key, key_size, &source, &reply)) == KV_OK)
+        code = append_item(store, &list, &source, false);
+    free(reply);
+    if (item != NULL)
+        *item = finish_items(&list, code, UINT64_MAX);
+    return code;
+}
+
+int kv_store_get(kv_store *store, const void *key, size_t key_size, char **value, size_t *value_size)
+{
+    kv_item item;
+    void *reply = NULL;
+    char *copy = NULL;
+    int code = begin(store, key, key_size, false, value != NULL);
+    if (code == KV_OK && (code = get(store, key, key_size, &item, &reply)) == KV_OK) {
+        if ((copy = malloc(item.value.value_len + 1)) != NULL)
+            memcpy(copy, item.value.value_val, item.value.value_len + 1);
+        else
+            code = fail_without_memory(store);
+    }
+    if (reply != NULL)
+        free(reply);
+    if (value != NULL)
+        *value = copy;
+    if (value_size != NULL)
+        *value_size = copy ? item.value.value_len : 0;
+    return code;
+}
+
+static bool is_after(const kv_page *page, const kv_page *previous)
+{
+    u_int size = page->after.after_len, previous_size = previous->after.after_len;
+    int order = previous_size ? memcmp(page->after.after_val, previous->after.after_val,
+                                       MIN(size, previous_size)) : 0;
+    return order > 0 || (order == 0 && size > previous_size);
+}
+
+int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_store_item **items,
+                  uint64_t *revision)
+{
+    kv_range_args arguments = {.range.keys = {.kind = KV_PREFIX, .key = OPAQUE(prefix, prefix_size)}};
+    struct item_list list = {0};
+    void *reply = NULL;
+    int code = begin(store, prefix, prefix_size, true, items != NULL);
+    for (bool has_more = true; code == KV_OK && has_more;) {
+        void *previous_reply = reply; /* the cursor points into it */
+        store->deadline = 0;
+        if ((code = store_call(store, KV_RANGE, &arguments, &reply)) == KV_OK) {
+            const kv_range_ok *page = &RESULT(range, reply)->ok;
+            if ((has_more = page->more) && !is_after(&page->next, &arguments.range.page))
+                code = fail_without_progress(store);
+            for (u_int i = 0; code == KV_OK && i < page->items.items_len; i++)
+                code = append_item(store, &list, &page->items.items_val[i], false);
+            arguments.range.page = page->next;
+        }
+        free(previous_reply);
+    }
+    uint64_t list_revision = code == KV_OK ? RESULT(range, reply)->ok.revision : 0;
+    free(reply);
+    if (code == KV_OK)
+        kv_store_require_revision(store, list_revision);
+    if (revision != NULL)
+        *revision = list_revision;
+    if (items != NULL)
+        *items = finish_items(&list, code, UINT64_MAX);
+    return code;
+}
+
+/* Poll once, append the events, and advance the position. */
+static int poll_events(kv_store *store, kv_watch_args *arguments, struct item_list *list)
+{
+    uint64_t cluster_id = store->cluster.id;
+    void *reply;
+    store->deadline = 0;
+    int code = store_call(store, KV_WATCH, arguments, &reply);
+    if (code == KV_FUTURE_REVISION || (code == KV_OK && cluster_id && cluster_id != store->cluster.id))
+        code = store_fail(store, KV_COMPACTED, "revision %" PRIu64 " is not in this cluster's history, as "
+                          "after a restore; list the keys again", (uint64_t) arguments->position.revision - 1);
+    if (code == KV_OK) {
+        const kv_watch_ok *ok = &RESULT(watch, reply)->ok;
+        kv_watch_position old = arguments->position, next = arguments->position = ok->next;
+        if (next.revision < MAX(old.revision, 1) ||
+            (next.revision == old.revision && next.offset != 0 && next.offset <= old.offset))
+            code = fail_without_progress(store);
+        for (const kv_event *event = ok->events.events_val;
+             code == KV_OK && event < ok->events.events_val + ok->events.events_len; event++)
+            code = event->kind == KV_EVENT_PUT || event->kind == KV_EVENT_DELETE
+                 ? append_item(store, list, &event->item, event->kind == KV_EVENT_DELETE)
+                 : store_fail(store, KV_BAD_REPLY, "an event is of an unknown kind; upgrade this library");
+    }
+    free(reply);
+    return code;
+}
+
+/* A reply may end within a revision. The events of that one wait until the rest has arrived. */
+int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned flags, uint64_t *revision,
+                   uint64_t wait_ms, kv_store_item **changes)
+{
+    if (changes != NULL)
+        *changes = NULL;
+    int code = begin(store, key, key_size, flags & KV_STORE_PREFIX, revision != NULL && changes != NULL);
+    if (code == KV_OK && (flags & ~KV_STORE_PREFIX || *revision >= INT64_MAX))
+        return store_fail(store, KV_INVALID, "pass 0 or KV_STORE_PREFIX as flags, and a valid revision");
+    if (code != KV_OK)
+        return code;
+    kv_key_range keys = {.kind = flags ? KV_PREFIX : KV_SINGLE, .key = OPAQUE(key, key_size)};
+    kv_watch_args arguments = {.ranges = {1, &keys}, .position.revision = *revision ? *revision + 1 : 0};
+    const kv_watch_position *next = &arguments.position;
+    struct item_list list = {0};
+    int64_t end = now() + from_ms(wait_ms);
+    do {
+        int64_t wait = end - now();
+        arguments.wait_ms = MIN(MAX(wait, 0), 3600 * SECOND) / MILLISECOND + 1;
+        arguments.flags = wait <= 0 || next->offset != 0 ? KV_WATCH_NO_WAIT : 0;
+        if ((code = poll_events(store, &arguments, &list)) != KV_OK)
+            break;
+        *revision = next->revision - 1;
+        if (list.size > 0 && ((kv_store_item *) list.block)->revision < next->revision) {
+            kv_store_require_revision(store, *revision);
+            break;
+        }
+    } while (next->offset != 0 || (now() < end && !store->connection.limits.is_interrupted));
+    *changes = finish_items(&list, code, *revision);
+    return code;
+}
+
+/* ------------------------------------------------------------------------------- writes */
+
+/* Run one operation in a transaction, if the key has this revision. */
+static int write_if(kv_store *store, const void *key, size_t key_size, kv_operation operation,
+                    uint64_t if_revision, uint64_t *revision)
+{
+    kv_compare compare = {.keys.key = OPAQUE(key, key_size), .target = KV_TARGET_MOD_REVISION,
+                          .number = MIN(if_revision, INT64_MAX)};
+    kv_txn_args arguments = {.txn = {.compares = {1, &compare}, .success = {1, &operation}}};
+    void *reply;
+    int code = store_call(store, KV_TXN, &arguments, &reply);
+    if (code == KV_OK && RESULT(txn, reply)->ok.succeeded)
+        *revision = RESULT(txn, reply)->ok.commit.revision;
+    else if (code == KV_OK && if_revision == 0)
+        code = store_fail(store, KV_CONFLICT, "the key exists; read it, and pass its revision");
+    else if (code == KV_OK)
+        code = store_fail(store, KV_CONFLICT, "the key is not at revision %" PRIu64 "; read it again",
+                          if_revision);
+    free(reply);
+    return code;
+}
+
+/* Put a key, with a condition unless `if_revision` is NULL. */
+static int put(kv_store *store, const kv_put_op *operation, const uint64_t *if_revision, uint64_t *revision)
+{
+    if (if_revision != NULL)
+        return write_if(store, operation->key.key_val, operation->key.key_len,
+                        (kv_operation) {KV_OPERATION_PUT, {.put = *operation}}, *if_revision, revision);
+    void *reply;
+    int code = store_call(store, KV_PUT, &(kv_put_args) {.put = *operation}, &reply);
+    if (code == KV_OK)
+        *revision = RESULT(put, reply)->ok.commit.revision;
+    free(reply);
+    return code;
+}
+
+/* Put a key under a new lease. Since that ends with its key, each put drops the lease of the last. */
+static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t *if_revision,
+                          uint64_t ttl_ms, uint64_t *revision)
+{
+    operation->lease = random_number() >> 3 | LEASE_OF_KEYS;
+    kv_lease_grant_args grant = {.ttl_ms = ttl_ms, .lease = operation->lease};
+    void *reply;
+    int code = store_call(store, KV_LEASE_GRANT, &grant, &reply);
+    free(reply);
+    store->may_have_happened = false; /* that is about the key */
+    if (code != KV_OK && code != KV_LEASE_EXISTS) /* the id is random, so it was an earlier attempt's */
+        return code;
+    if ((code = put(store, operation, if_revision, revision)) == KV_OK || store->may_have_happened)
+        return code;
+
+    char error[TEXT_BYTES]; /* The lease got no key, so it would stay for its whole TTL. */
+    strcpy(error, store->error);
+    store->deadline = now() + MIN(store->timeout, REVOKE_TIMEOUT);
+    store_call(store, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = grant.lease}, &reply);
+    free(reply);
+    store->may_have_happened = false;
+    return store_fail(store, code, "%s", error);
+}
+
+static int begin_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t size,
+                     bool has_pointers)
+{
+    int code = begin(store, key, key_size, false, has_pointers && (value != NULL || size == 0));
+    if (code == KV_OK && size > KV_VALUE_MAX)
+        return store_fail(store, KV_TOO_LARGE, "the value has %zu bytes; use at most %d", size, KV_VALUE_MAX);
+    return code;
+}
+
+static int any_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t value_size,
+                   const uint64_t *if_revision, uint64_t ttl_ms, uint64_t *revision)
+{
+    kv_put_op operation = {.key = OPAQUE(key, key_size), .value = OPAQUE(value, value_size)};
+    uint64_t new_revision = 0;
+    int code = begin_put(store, key, key_size, value, value_size, true);
+    if (code == KV_OK)
+        code = ttl_ms ? put_with_lease(store, &operation, if_revision, ttl_ms, &new_revision)
+                      : put(store, &operation, if_revision, &new_revision);
+    if (revision != NULL)
+        *revision = new_revision;
+    return code;
+}
+
+int kv_store_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t value_size,
+                 uint64_t *revision)
+{
+    return any_put(store, key, key_size, value, value_size, NULL, 0, revision);
+}
+
+int kv_store_put_ttl(kv_store *store, const void *key, size_t key_size, const void *value,
+                     size_t value_size, uint64_t ttl_ms, uint64_t *revision)
+{
+    return any_put(store, key, key_size, value, value_size, NULL, ttl_ms, revision);
+}
+
+int kv_store_put_if(kv_store *store, const void *key, size_t key_size, const void *value,
+                    size_t value_size, uint64_t if_revision, uint64_t ttl_ms, uint64_t *revision)
+{
+    return any_put(store, key, key_size, value, value_size, &if_revision, ttl_ms, revision);
+}
+
+int kv_store_delete(kv_store *store, const void *key, size_t key_size)
+{
+    kv_delete_args arguments = {.deletion.keys.key = OPAQUE(key, key_size)};
+    void *reply = NULL;
+    int code = begin(store, key, key_size, false, true);
+    if (code == KV_OK && (code = store_call(store, KV_DELETE, &arguments, &reply)) == KV_OK &&
+        RESULT(delete, reply)->ok.deleted.count == 0)
+        code = store_fail(store, KV_NOT_FOUND, "key not found");
+    free(reply);
+    return code;
+}
+
+int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64_t if_revision)
+{
+    kv_operation deletion = {KV_OPERATION_DELETE, {.deletion.keys.key = OPAQUE(key, key_size)}};
+    int code = begin(store, key, key_size, false, true);
+    return code == KV_OK ? write_if(store, key, key_size, deletion, if_revision, &(uint64_t) {0}) : code;
+}
+
+/* Renew the lease of a registration, whose key is `item`. Put the value if that is another. */
+static int renew(kv_store *store, const kv_item *item, const kv_put_op *operation)
+{
+    if (item->lease != operation->lease)
+        return store_fail(store, KV_CONFLICT, "somebody else has put the key; give each service its own");
+    void *reply;
+    int code = store_call(store, KV_LEASE_KEEPALIVE, &(kv_lease_keepalive_args) {.lease = item->lease}, &reply);
+    free(reply);
+    u_int size = operation->value.value_len;
+    bool is_same = item->value.value_len == size &&
+                   (size == 0 || memcmp(item->value.value_val, operation->value.value_val, size) == 0);
+    uint64_t revision = item->mod_revision;
+    return code != KV_OK || is_same ? code : put(store, operation, &revision, &revision);
+}
+
+int kv_store_register(kv_store *store, const void *key, size_t key_size, const void *value,
+                      size_t value_size, uint64_t ttl_ms, uint64_t *lease)
+{
+    int code = begin_put(store, key, key_size, value, value_size, lease != NULL);
+    if (code != KV_OK || ttl_ms == 0)
+        return code ? code : store_fail(store, KV_INVALID, "ttl_ms is 0; pass how long the key may outlive you");
+    kv_put_op operation = {OPAQUE(key, key_size), OPAQUE(value, value_size), *lease, 0};
+    bool is_first = *lease == 0;
+    if (!is_first)
+        store->deadline = now() + MIN(store->timeout, from_ms(ttl_ms) / 2);
+    /* The first call reads too, so that a missing right shows at once. */
+    kv_item item;
+    void *reply;
+    if ((code = get_current(store, key, key_size, &item, &reply)) == KV_OK && !is_first)
+        code = renew(store, &item, &operation);
+    free(reply);
+    if (code != KV_NOT_FOUND && code != KV_LEASE_UNKNOWN && !(code == KV_OK && is_first))
+        return code;
+    if (!is_first)
+        store->deadline = 0; /* the key is gone, so there is no more hurry */
+    /* An expired lease's key may linger for a moment. It is still ours to replace. */
+    uint64_t revision = code == KV_LEASE_UNKNOWN ? item.mod_revision : 0;
+    code = put_with_lease(store, &operation, is_first ? NULL : &revision, ttl_ms, &revision);
+    if (code == KV_CONFLICT && revision != 0) {
+        revision = 0;
+        code = put_with_lease(store, &operation, &revision, ttl_ms, &revision);
+    }
+    if (code == KV_OK || (store->may_have_happened && !is_first))
+        *lease = operation.lease;
+    return code;
+}

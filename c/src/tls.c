@@ -1,0 +1,179 @@
+/* TLS 1.3 through OpenSSL, which uses socket_transfer, so that its timeouts apply and no SIGPIPE. */
+
+#include <poll.h>
+#include <stdio.h>
+#include <sys/stat.h>
+
+#include "connection.h"
+
+#if HAS_TLS
+#include <openssl/err.h>
+#include <openssl/ssl.h>
+#include <openssl/x509v3.h>
+
+static const unsigned char ALPN[] = "\6sunrpc"; /* RFC 9289 §7.2 */
+
+static int read_bio(BIO *bio, char *bytes, int size)
+{
+    return socket_transfer(BIO_get_data(bio), POLLIN, bytes, size);
+}
+
+static int write_bio(BIO *bio, const char *bytes, int size)
+{
+    return socket_transfer(BIO_get_data(bio), POLLOUT, (char *) bytes, size);
+}
+
+static long control_bio(BIO *bio, int command, long number, void *pointer)
+{
+    (void) bio, (void) number, (void) pointer;
+    return command == BIO_CTRL_FLUSH;
+}
+
+/* Return a number that changes when one of the files does. */
+static uint64_t file_stamp(const struct security *security)
+{
+    const char *paths[] = {security->ca, security->cert, security->key};
+    uint64_t stamp = 0;
+    struct stat file;
+    for (int i = 0; i < 3; i++)
+        if (stat(paths[i], &file) == 0)
+            stamp = 31 * stamp + file.st_ino + file.st_ctim.tv_sec * SECOND + file.st_ctim.tv_nsec;
+    return stamp;
+}
+
+/* Take the first error, which is the cause, and leave none for the application's own use of OpenSSL. */
+static const char *take_error(int *reason)
+{
+    unsigned long error = ERR_get_error();
+    const char *text = ERR_GET_LIB(error) == ERR_LIB_SYS ? strerror(ERR_GET_REASON(error))
+                                                         : ERR_reason_error_string(error);
+    *reason = ERR_GET_LIB(error) == ERR_LIB_SSL ? ERR_GET_REASON(error) : 0;
+    ERR_clear_error();
+    return text ? text : "the connection was closed";
+}
+
+/* Return the name of the file that cannot be loaded, or NULL. */
+static const char *load_files(SSL_CTX *context, const struct security *security)
+{
+    const char *key = security->key[0] ? security->key : security->cert;
+    SSL_CTX_set_default_passwd_cb_userdata(context, (char *) ""); /* instead of asking on the terminal */
+    if (security->ca[0] ? !SSL_CTX_load_verify_locations(context, security->ca, NULL)
+                        : !SSL_CTX_set_default_verify_paths(context))
+        return security->ca;
+    if (security->cert[0] && !SSL_CTX_use_certificate_chain_file(context, security->cert))
+        return security->cert;
+    if (key[0] && !(SSL_CTX_use_PrivateKey_file(context, key, SSL_FILETYPE_PEM) &&
+                    SSL_CTX_check_private_key(context)))
+        return key;
+    return NULL;
+}
+
+int tls_load(struct security *security, char problem[TEXT_BYTES])
+{
+    ERR_clear_error();
+    uint64_t stamp = file_stamp(security);
+    if (security->method == NULL && (security->method = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "kv"))) {
+        BIO_meth_set_read(security->method, read_bio);
+        BIO_meth_set_write(security->method, write_bio);
+        BIO_meth_set_ctrl(security->method, control_bio);
+    }
+    SSL_CTX *context = security->method ? SSL_CTX_new(TLS_client_method()) : NULL;
+    bool has_memory = context && SSL_CTX_set_min_proto_version(context, TLS1_3_VERSION) &&
+                      SSL_CTX_set_alpn_protos(context, ALPN, sizeof ALPN - 1) == 0;
+    const char *file = has_memory ? load_files(context, security) : "OpenSSL";
+    if (file != NULL) {
+        snprintf(problem, TEXT_BYTES, "%.1000s: %s; %s", file, take_error(&(int) {0}), has_memory
+                 ? "TLS needs files in PEM format, and the key of the certificate without a passphrase"
+                 : "free some memory, and retry");
+        SSL_CTX_free(context);
+        return has_memory ? KV_INVALID : KV_NO_MEMORY;
+    }
+    SSL_CTX_set_verify(context, SSL_VERIFY_PEER, NULL);
+    SSL_CTX_free(security->context);
+    security->context = context;
+    security->file_stamp = stamp;
+    return KV_OK;
+}
+
+void tls_unload(struct security *security)
+{
+    SSL_CTX_free(security->context);
+    BIO_meth_free(security->method);
+}
+
+static bool fail_tls(struct connection *connection)
+{
+    int reason;
+    const char *text = take_error(&reason);
+    long verdict = connection->tls ? SSL_get_verify_result(connection->tls) : X509_V_OK;
+    if (verdict != X509_V_OK)
+        return connection_fail(connection, KV_DENIED, "cannot trust the node's certificate: %s; check the "
+                               "options tls_ca and tls_server_name", X509_verify_cert_error_string(verdict));
+    if (reason > SSL_AD_REASON_OFFSET && reason < SSL_AD_REASON_OFFSET + 256) /* an alert */
+        return connection_fail(connection, KV_DENIED, "the node has ended TLS: %s; check the options "
+                               "tls_cert and tls_key", text);
+    return connection_fail(connection, KV_UNAVAILABLE, "TLS has failed: %s", text);
+}
+
+bool tls_start(struct connection *connection, const char *host)
+{
+    /* Certificates get renewed. If the new files don't load, for example halfway, the old ones stay. */
+    struct security *security = connection->security;
+    if (file_stamp(security) != security->file_stamp)
+        tls_load(security, connection->problem);
+    ERR_clear_error();
+    SSL *tls = connection->tls = SSL_new(security->context);
+    BIO *bio = tls ? BIO_new(security->method) : NULL;
+    if (bio == NULL)
+        return fail_tls(connection);
+    BIO_set_data(bio, connection);
+    BIO_set_init(bio, 1);
+    SSL_set_bio(tls, bio, bio);
+    SSL_set_hostflags(tls, X509_CHECK_FLAG_NEVER_CHECK_SUBJECT | X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
+    const char *name = security->server_name[0] ? security->server_name : host;
+    bool expects_name = X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(tls), name) ||
+                        (SSL_set1_host(tls, name) && SSL_set_tlsext_host_name(tls, name));
+    if (!expects_name || SSL_connect(tls) != 1)
+        return fail_tls(connection);
+    const unsigned char *protocol;
+    unsigned size;
+    SSL_get0_alpn_selected(tls, &protocol, &size);
+    return (size == ALPN[0] && memcmp(protocol, ALPN + 1, size) == 0) ||
+           connection_fail(connection, KV_BAD_REPLY, "the server's TLS is not for RPC; check the port");
+}
+
+int tls_transfer(struct connection *connection, short direction, void *bytes, int size)
+{
+    ERR_clear_error();
+    int count = direction == POLLIN ? SSL_read(connection->tls, bytes, size)
+                                    : SSL_write(connection->tls, bytes, size);
+    return count > 0 || fail_tls(connection) ? count : -1;
+}
+
+bool tls_has_input(const struct connection *connection)
+{
+    return connection->tls != NULL && SSL_has_pending(connection->tls);
+}
+
+/* This sends nothing, because after a fork the socket still serves the parent. */
+void tls_end(struct connection *connection)
+{
+    SSL_free(connection->tls);
+    connection->tls = NULL;
+}
+
+#else /* No store with TLS can be opened, so no connection starts it. */
+#pragma GCC diagnostic ignored "-Wunused-parameter"
+
+int tls_load(struct security *security, char problem[TEXT_BYTES])
+{
+    strcpy(problem, "this library was built without TLS; install OpenSSL's headers, and run: make TLS=1");
+    return KV_INVALID;
+}
+
+void tls_unload(struct security *security) {}
+bool tls_start(struct connection *connection, const char *host) { return false; }
+int tls_transfer(struct connection *connection, short direction, void *bytes, int size) { return -1; }
+bool tls_has_input(const struct connection *connection) { return false; }
+void tls_end(struct connection *connection) {}
+#endif
