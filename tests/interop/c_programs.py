@@ -191,5 +191,6 @@ def copy_examples(directory: Path) -> Path:
     examples = directory / "examples" / "c"
     built_files = shutil.ignore_patterns("build", "*_client", "hot_key_reader")
     shutil.copytree(PROJECT / "examples" / "c", examples, ignore=built_files)
-    (directory / "interfaces").symlink_to(PROJECT / "interfaces")
+    for name in ("interfaces", "c"):
+        (directory / name).symlink_to(PROJECT / name)
     return examples
