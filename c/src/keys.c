@@ -10,7 +10,7 @@
 #define REVOKE_TIMEOUT (500 * MILLISECOND)
 
 /* Begin a function. A key may be empty only if it is a prefix. */
-static int begin(kv_store *store, const void *key, size_t size, bool is_prefix, bool has_pointers)
+static inline int begin(kv_store *store, const void *key, size_t size, bool is_prefix, bool has_pointers)
 {
     int code = store_begin(store, has_pointers && (key != NULL || size == 0));
     if (code == KV_OK && size > KV_KEY_MAX)

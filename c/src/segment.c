@@ -1,5 +1,6 @@
 #include "segment.h"
 
+#include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -134,7 +135,7 @@ static word load(const word *address)
     return __atomic_load_n(address, __ATOMIC_ACQUIRE);
 }
 
-int64_t segment_time(const struct segment *segment, int index)
+inline int64_t segment_time(const struct segment *segment, int index)
 {
     if (segment->data == NULL)
         return 0;
@@ -173,10 +174,14 @@ void segment_count(struct segment *segment, int counter)
 static ssize_t find_slot(const struct segment *segment, const uint8_t *name, size_t size)
 {
     const word *header = segment->header;
-    double_word number = 1;
-    for (size_t i = 0; i < size; i++) /* divide only before it would overflow */
-        number = (number >> (8 * sizeof number - 8) ? number % header[PRIME] : number) << 8 | name[i];
-    double_word product = number % header[PRIME] * header[FACTOR];
+    word rest = 1, chunk; /* of the name as a big-endian number, divided by the prime */
+    for (size_t i = 0; i < size % 8; i++)
+        rest = rest << 8 | name[i];
+    for (size_t i = size % 8; i < size; i += 8) {
+        memcpy(&chunk, name + i, 8);
+        rest = ((double_word) rest << 32 << 32 | be64toh(chunk)) % header[PRIME];
+    }
+    double_word product = (double_word) rest * header[FACTOR];
     word fingerprint = (word) (product ^ product >> 61) * header[FACTOR];
     if (fingerprint == 0)
         fingerprint = 1;
