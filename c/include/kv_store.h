@@ -148,7 +148,7 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
  *
  * If nothing changes in time, or a signal handler runs, the code is KV_OK and `*changes` is NULL. After
  * KV_COMPACTED, which also follows a restore from a backup, you have missed changes: list the keys
- * again. In an outage, the call fails once no node has served it for the store's timeout.
+ * again. In an outage, it returns KV_UNAVAILABLE within 10 seconds plus the store's timeout.
  */
 int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned flags, uint64_t *revision,
                    uint64_t wait_ms, kv_store_item **changes);

@@ -131,7 +131,7 @@ int cluster_refresh(kv_store *store)
         cluster->is_confirmed |= cluster->id != 0 && now() > cluster->adoption_time + STEP_DOWN_TIME;
     }
     int64_t pause = MIN(MAX(cluster->refresh_pause * 3 / 2, FIRST_REFRESH_PAUSE), LONGEST_REFRESH_PAUSE);
-    cluster->refresh_pause = has_leader || reply->result.code == KV_DENIED ? pause : FIRST_REFRESH_PAUSE / 10;
+    cluster->refresh_pause = has_leader || reply->result.code == KV_DENIED ? pause : 100 * MILLISECOND;
     cluster->refresh_time = now();
     free(reply);
     return KV_OK;

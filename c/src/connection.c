@@ -14,6 +14,7 @@
 #define SHORTEST_POLL (100 * MILLISECOND)    /* even a stream of signals leaves time for events */
 
 enum { PROBE_XID = 0, FLAVOR_TLS = 7 };      /* calls have odd xids */
+enum { ADMIN_PROGRAM = 0x31230012, ADMIN_LOGIN = 14 }; /* from admin.x */
 enum { HEADER_MAX = 64 + MAX_AUTH_BYTES, RECORD_MAX = 16 << 20, FRAGMENTS_MAX = 1 << 16 };
 
 static const char HTTP_ADVICE[] = "a node has two ports, and its HTTP port is only for etcd's clients "
@@ -277,8 +278,8 @@ static bool_t xdr_login(XDR *stream, struct security *security)
 
 static bool log_in(struct connection *connection)
 {
-    static const struct rpc_call call = {0x31230012, 1, 14, /* ADMIN_LOGIN in admin.x */
-                                         CODEC(xdr_login), CODEC(xdr_kv_compact_reply), 0, sizeof(any_reply)};
+    static const struct rpc_call call = {ADMIN_PROGRAM, 1, ADMIN_LOGIN, CODEC(xdr_login),
+                                         CODEC(xdr_kv_compact_reply), 0, sizeof(any_reply)};
     void *block = NULL;
     if (exchange(connection, &call, connection->security, &block)) {
         const kv_compact_result *result = &((any_reply *) block)->result;

@@ -141,17 +141,18 @@ static const char *explain_no_segment(struct hot_keys *hot, size_t count)
 static int get_from_nodes(kv_store *store, const void *key, size_t key_size, void **reply)
 {
     struct hot_keys *hot = store->hot_keys;
-    kv_get_args arguments = {.key = {key_size, (char *) key}, .header = {
-        .consistency = KV_SERIALIZABLE, .max_age_ms = store->max_age_ms, .min_revision = store->min_revision}};
+    kv_get_args arguments = {.key = {key_size, (char *) key}, .header.consistency = KV_SERIALIZABLE};
     /* A restored etcd reuses revisions, so a node that is cut off can't vouch for an old one. Ask for a
        state that is younger than the write instead. The node's clock may run 0.1% slower. */
     int64_t write_age_ms = (now() - store->required_at) / MILLISECOND * 999 / 1000;
-    if (store->cluster.uses_etcd && store->min_revision != 0 && write_age_ms > 1000) {
-        arguments.header.min_revision = 0;
-        arguments.header.max_age_ms = MIN(store->max_age_ms, write_age_ms);
-    }
+    bool asks_by_age = store->cluster.uses_etcd && store->min_revision != 0 && write_age_ms > 1000;
+    arguments.header.min_revision = asks_by_age ? 0 : store->min_revision;
+    arguments.header.max_age_ms = asks_by_age ? MIN(store->max_age_ms, write_age_ms) : store->max_age_ms;
+    /* A store with only hits has made no call that shows its cluster's quorum, but the segment does. */
+    int64_t known_at = segment_time(&hot->segment, KNOWN_AT);
+    store->cluster.is_confirmed |= known_at > store->cluster.adoption_time;
     /* A node caches only the keys that it serves, so prefer the local one. */
-    bool is_local = is_alive(&hot->segment) && segment_time(&hot->segment, KNOWN_AT) >= hot->avoid_until;
+    bool is_local = is_alive(&hot->segment) && known_at >= hot->avoid_until;
     if (is_local)
         store->cluster.current = hot->local;
     int code = store_call(store, KV_GET, &arguments, reply);
@@ -167,14 +168,21 @@ static int get_from_nodes(kv_store *store, const void *key, size_t key_size, voi
     return code;
 }
 
+/* After the store has moved to another cluster, its writes no longer change the segment. */
+static void close_foreign_segment(kv_store *store)
+{
+    struct segment *segment = &store->hot_keys->segment;
+    if (segment->data != NULL && segment->header[CLUSTER] != store->cluster.id)
+        segment_close(segment);
+}
+
 int hot_keys_get(kv_store *store, const void *key, size_t key_size, kv_item *item, void **reply)
 {
     struct hot_keys *hot = store->hot_keys;
     struct segment *segment = &hot->segment;
     size_t size = 1 + hot->name[0] + key_size;
     memcpy(hot->name + 1 + hot->name[0], key, key_size);
-    if (segment->data != NULL && segment->header[CLUSTER] != store->cluster.id)
-        segment_close(segment); /* our writes no longer change it */
+    close_foreign_segment(store);
     const char *miss = segment_read(segment, store, hot->name, size, item);
     if (miss != NULL)
         store->deadline = now() + store->timeout;
@@ -182,16 +190,18 @@ int hot_keys_get(kv_store *store, const void *key, size_t key_size, kv_item *ite
         miss = "accounts do not use shared memory, because it cannot check their rights";
     } else if (miss != NULL && !is_alive(segment)) {
         find_segment(store);
-        miss = is_alive(segment) && segment->header[CLUSTER] == store->cluster.id
-             ? segment_read(segment, store, hot->name, size, item)
-             : explain_no_segment(hot, store->cluster.configured_count);
+        close_foreign_segment(store);
+        miss = is_alive(segment) ? segment_read(segment, store, hot->name, size, item)
+                                 : explain_no_segment(hot, store->cluster.configured_count);
     }
     store->miss_reason = miss ? miss : "";
     segment_count(segment, miss ? MISSES : HITS);
     if (miss == NULL) {
         item->key.key_val = (char *) key;
         item->key.key_len = key_size;
-        return item->value.value_val ? KV_OK : store_fail(store, KV_NOT_FOUND, "key not found");
+        if (item->value.value_val == NULL)
+            strcpy(store->error, "key not found"); /* formatting it would double the time of a hit */
+        return item->value.value_val ? KV_OK : KV_NOT_FOUND;
     }
 
     segment_count(segment, FALLBACKS);

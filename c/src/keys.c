@@ -55,7 +55,8 @@ static int append_item(kv_store *store, struct item_list *list, const kv_item *s
         list->block = block;
     }
     kv_store_item *item = (kv_store_item *) (list->block + list->size);
-    *item = (kv_store_item) {NULL, NULL, is_deleted ? NULL : "", key_size, value_size, source->mod_revision};
+    *item = (kv_store_item) {.value = is_deleted ? NULL : "", .key_size = key_size,
+                             .value_size = value_size, .revision = source->mod_revision};
     char *value = mempcpy(item + 1, source->key.key_val, key_size);
     *value++ = '\0';
     *(char *) mempcpy(value, source->value.value_val, value_size) = '\0';
@@ -182,8 +183,7 @@ static int poll_events(kv_store *store, kv_watch_args *arguments, struct item_li
     store->deadline = 0;
     int code = store_call(store, KV_WATCH, arguments, &reply);
     if (code == KV_FUTURE_REVISION || (code == KV_OK && cluster_id && cluster_id != store->cluster.id))
-        code = store_fail(store, KV_COMPACTED, "revision %" PRIu64 " is not in this cluster's history, as "
-                          "after a restore; list the keys again", (uint64_t) arguments->position.revision - 1);
+        code = store_fail(store, KV_COMPACTED, "the revision is unknown, as after a restore; list again");
     if (code == KV_OK) {
         const kv_watch_ok *ok = &RESULT(watch, reply)->ok;
         kv_watch_position old = arguments->position, next = arguments->position = ok->next;
@@ -268,15 +268,21 @@ static int put(kv_store *store, const kv_put_op *operation, const uint64_t *if_r
     return code;
 }
 
+static int call_for_code(kv_store *store, unsigned procedure, const void *arguments)
+{
+    void *reply;
+    int code = store_call(store, procedure, arguments, &reply);
+    free(reply);
+    return code;
+}
+
 /* Put a key under a new lease. Since that ends with its key, each put drops the lease of the last. */
 static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t *if_revision,
                           uint64_t ttl_ms, uint64_t *revision)
 {
     operation->lease = random_number() >> 3 | LEASE_OF_KEYS;
     kv_lease_grant_args grant = {.ttl_ms = ttl_ms, .lease = operation->lease};
-    void *reply;
-    int code = store_call(store, KV_LEASE_GRANT, &grant, &reply);
-    free(reply);
+    int code = call_for_code(store, KV_LEASE_GRANT, &grant);
     store->may_have_happened = false; /* that is about the key */
     if (code != KV_OK && code != KV_LEASE_EXISTS) /* the id is random, so it was an earlier attempt's */
         return code;
@@ -286,8 +292,7 @@ static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t 
     char error[TEXT_BYTES]; /* The lease got no key, so it would stay for its whole TTL. */
     strcpy(error, store->error);
     store->deadline = now() + MIN(store->timeout, REVOKE_TIMEOUT);
-    store_call(store, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = grant.lease}, &reply);
-    free(reply);
+    call_for_code(store, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = grant.lease});
     store->may_have_happened = false;
     return store_fail(store, code, "%s", error);
 }
@@ -297,7 +302,8 @@ static int begin_put(kv_store *store, const void *key, size_t key_size, const vo
 {
     int code = begin(store, key, key_size, false, has_pointers && (value != NULL || size == 0));
     if (code == KV_OK && size > KV_VALUE_MAX)
-        return store_fail(store, KV_TOO_LARGE, "the value has %zu bytes; use at most %d", size, KV_VALUE_MAX);
+        return store_fail(store, KV_TOO_LARGE, "the value has %zu bytes; use at most %d", size,
+                          KV_VALUE_MAX);
     return code;
 }
 
@@ -356,10 +362,8 @@ int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64
 static int renew(kv_store *store, const kv_item *item, const kv_put_op *operation)
 {
     if (item->lease != operation->lease)
-        return store_fail(store, KV_CONFLICT, "somebody else has put the key; give each service its own");
-    void *reply;
-    int code = store_call(store, KV_LEASE_KEEPALIVE, &(kv_lease_keepalive_args) {.lease = item->lease}, &reply);
-    free(reply);
+        return KV_CONFLICT;
+    int code = call_for_code(store, KV_LEASE_KEEPALIVE, &(kv_lease_keepalive_args) {.lease = item->lease});
     u_int size = operation->value.value_len;
     bool is_same = item->value.value_len == size &&
                    (size == 0 || memcmp(item->value.value_val, operation->value.value_val, size) == 0);
@@ -372,7 +376,7 @@ int kv_store_register(kv_store *store, const void *key, size_t key_size, const v
 {
     int code = begin_put(store, key, key_size, value, value_size, lease != NULL);
     if (code != KV_OK || ttl_ms == 0)
-        return code ? code : store_fail(store, KV_INVALID, "ttl_ms is 0; pass how long the key may outlive you");
+        return code ? code : store_fail(store, KV_INVALID, "ttl_ms is 0; pass a time, such as 10000");
     kv_put_op operation = {OPAQUE(key, key_size), OPAQUE(value, value_size), *lease, 0};
     bool is_first = *lease == 0;
     if (!is_first)
@@ -383,18 +387,17 @@ int kv_store_register(kv_store *store, const void *key, size_t key_size, const v
     if ((code = get_current(store, key, key_size, &item, &reply)) == KV_OK && !is_first)
         code = renew(store, &item, &operation);
     free(reply);
-    if (code != KV_NOT_FOUND && code != KV_LEASE_UNKNOWN && !(code == KV_OK && is_first))
-        return code;
-    if (!is_first)
-        store->deadline = 0; /* the key is gone, so there is no more hurry */
-    /* An expired lease's key may linger for a moment. It is still ours to replace. */
-    uint64_t revision = code == KV_LEASE_UNKNOWN ? item.mod_revision : 0;
-    code = put_with_lease(store, &operation, is_first ? NULL : &revision, ttl_ms, &revision);
-    if (code == KV_CONFLICT && revision != 0) {
-        revision = 0;
-        code = put_with_lease(store, &operation, &revision, ttl_ms, &revision);
+    if (code == KV_NOT_FOUND || code == KV_LEASE_UNKNOWN || (code == KV_OK && is_first)) {
+        if (!is_first)
+            store->deadline = 0; /* the lease is lost, so there is no more hurry */
+        /* In etcd, an expired lease's key lingers for a moment. It is still ours to replace. */
+        uint64_t revision = code == KV_LEASE_UNKNOWN ? item.mod_revision : 0;
+        code = put_with_lease(store, &operation, is_first ? NULL : &revision, ttl_ms, &revision);
+        if (code == KV_CONFLICT && revision != 0)
+            code = put_with_lease(store, &operation, &(uint64_t) {0}, ttl_ms, &revision);
+        if (code == KV_OK || (store->may_have_happened && !is_first))
+            *lease = operation.lease;
     }
-    if (code == KV_OK || (store->may_have_happened && !is_first))
-        *lease = operation.lease;
-    return code;
+    return code != KV_CONFLICT ? code
+                               : store_fail(store, code, "somebody else has put the key; use another");
 }

@@ -28,7 +28,7 @@ struct request {
     } arguments;
     bool is_write;
     int64_t poll_end;    /* 0 unless it is a long poll */
-    any_reply *reply;    /* of the last attempt, or NULL */
+    void *reply;         /* of the last attempt, or NULL */
     bool has_node_error; /* which says more than the failure to reach another node */
 };
 
@@ -55,16 +55,17 @@ static bool is_node_failure(int code)
 /* Return whether a write's earlier attempts would have had this result too. etcd records no leases. */
 static bool is_final_result(unsigned procedure, int code)
 {
-    return code == KV_OK || (procedure != KV_LEASE_GRANT && procedure != KV_LEASE_REVOKE &&
-                             ((code >= KV_NOT_FOUND && code <= KV_FUTURE_REVISION) || code == KV_LEASE_UNKNOWN));
+    bool is_rejection = (code >= KV_NOT_FOUND && code <= KV_FUTURE_REVISION) || code == KV_LEASE_UNKNOWN;
+    return code == KV_OK || (is_rejection && procedure != KV_LEASE_GRANT && procedure != KV_LEASE_REVOKE);
 }
 
 static const kv_error *error_of(const struct request *request)
 {
     static const kv_error none = {.message = (char *) "key not found"};
-    int code = request->reply ? request->reply->result.code : KV_OK;
+    const any_reply *reply = request->reply;
+    int code = reply ? reply->result.code : KV_OK;
     bool has_error = code != KV_OK && !(code == KV_NOT_FOUND && request->procedure == KV_GET);
-    return has_error ? &request->reply->result.kv_compact_result_u.error : &none;
+    return has_error ? &reply->result.kv_compact_result_u.error : &none;
 }
 
 /* ------------------------------------------------------------------------------- one attempt */
@@ -75,12 +76,14 @@ static void set_limits(kv_store *store, struct request *request, const struct pl
     const struct cluster *cluster = &store->cluster;
     struct limits *limits = &store->connection.limits;
     int64_t time = now(), remaining = store->deadline - MAX(time, request->poll_end);
+    int64_t share = MIN(remaining / 2, plan->round_time);
     bool has_others = cluster->node_count > 1 || cluster->nodes[0].peer_count > 1;
-    int64_t share = has_others || request->poll_end ? MIN(remaining / 2, plan->round_time) : remaining / 4 * 3;
+    if (!has_others && request->poll_end == 0)
+        share = remaining / 4 * 3;
     if (request->is_write && request->arguments.header.session == 0) /* it will get no other */
         share = remaining;
     limits->silence_timeout = MIN(MAX(share, SHORTEST_ATTEMPT), LONGEST_ROUND);
-    limits->connect_timeout = MIN(limits->silence_timeout, has_others ? plan->round_time / 3 : LONGEST_ROUND);
+    limits->connect_timeout = MIN(limits->silence_timeout, has_others ? plan->round_time / 3 : INT64_MAX);
     limits->deadline = store->deadline;
     limits->poll_end = 0;
 }
@@ -98,10 +101,8 @@ static int send_request(kv_store *store, struct request *request)
         request->arguments.watch.wait_ms = MAX(wait, 0) / MILLISECOND + 1;
         connection->limits.poll_end = request->poll_end;
     }
-    void *reply = NULL;
-    code = cluster_call(store, connection, &PROCEDURES[request->procedure], &request->arguments.header, &reply);
-    request->reply = reply;
-    return code;
+    return cluster_call(store, connection, &PROCEDURES[request->procedure], &request->arguments.header,
+                        &request->reply);
 }
 
 /* Call the current node once, and record what its outcome means for the caller. */
@@ -120,24 +121,24 @@ static int attempt(kv_store *store, struct request *request)
             code = KV_UNAVAILABLE;
         if (code != KV_UNAVAILABLE || !request->has_node_error)
             store_fail(store, code, "%s: %s", node, connection->problem);
-        /* The configured node that came first is the one that the caller knows. */
         request->has_node_error |= code != KV_UNAVAILABLE;
         return code;
     }
 
     const kv_error *error = error_of(request);
-    code = request->reply->result.code;
+    const any_reply *reply = request->reply;
+    code = reply->result.code < 0 ? KV_BAD_REPLY : reply->result.code;
     if (request->is_write && is_final_result(request->procedure, code))
         store->may_have_happened = false;
     /* Without its session, this attempt did nothing. `executed` is then about earlier ones. */
     store->may_have_happened |= request->is_write && code != KV_SESSION_UNKNOWN &&
                                 error->executed != KV_EXECUTED_NO;
     if (request->is_write && !is_transient(code) && !is_node_failure(code))
-        kv_store_require_revision(store, request->reply->header.revision);
+        kv_store_require_revision(store, reply->header.revision);
     if (code == KV_OK)
         return store_fail(store, code, "%s", "");
     request->has_node_error = true;
-    return store_fail(store, code > 0 ? code : KV_BAD_REPLY, "%s: %s%s", node, error->message,
+    return store_fail(store, code, "%s: %s%s", node, error->message,
                       error->reason == KV_REASON_NO_MAJORITY ? "; for details, see kvctl health" : "");
 }
 
@@ -197,6 +198,8 @@ static int call_nodes(kv_store *store, struct request *request)
 {
     struct cluster *cluster = &store->cluster;
     struct plan plan = {.round_time = FIRST_ROUND, .pause = FIRST_PAUSE};
+    if (now() >= store->deadline) /* an earlier step took all the time */
+        return store_fail(store, KV_UNAVAILABLE, "timed out before the call was sent; raise the timeout");
     for (request->has_node_error = false;;) {
         set_limits(store, request, &plan);
         store->connection.lookup_time = 0;
@@ -268,7 +271,8 @@ static int write_in_session(kv_store *store, struct request *request)
             store->session.session = 0;
         if (store->may_have_happened) /* outside this session, it could be applied a second time */
             return code;
-        if (code == KV_UNSUPPORTED && error_of(request)->reason == KV_REASON_NO_RECEIPT) { /* etcd is full */
+        /* A full etcd has no room to record the result of a delete. */
+        if (code == KV_UNSUPPORTED && error_of(request)->reason == KV_REASON_NO_RECEIPT) {
             set_session(&request->arguments.header, (kv_session_open_ok) {0}, 0);
             return call_nodes(store, request);
         }
@@ -318,7 +322,7 @@ static int watch(kv_store *store, struct request *request)
         return store_fail(store, KV_NO_MEMORY, "out of memory; free some, and retry");
     reply->header.cluster_id = store->cluster.id;
     reply->result.kv_watch_result_u.ok.next = arguments->position;
-    request->reply = (any_reply *) reply;
+    request->reply = reply;
     return store_fail(store, KV_OK, "%s", "");
 }
 
@@ -336,7 +340,7 @@ int store_call(kv_store *store, unsigned procedure, const void *arguments, void 
     request.is_write = is_write(procedure, &request.arguments.txn.txn);
     int code = request.is_write ? write_in_session(store, &request)
              : procedure == KV_WATCH ? watch(store, &request) : call_nodes(store, &request);
-    if (request.reply != NULL && request.reply->result.code == code && !is_transient(code))
+    if (request.reply && ((any_reply *) request.reply)->result.code == code && !is_transient(code))
         *reply = request.reply;
     else
         free(request.reply);
