@@ -30,9 +30,10 @@ export KVD_NO_RPCBIND=true
 export XDG_STATE_HOME="$directory" XDG_RUNTIME_DIR="$directory" KVCTL_TIMEOUT=60 PYTHONUTF8=1
 
 cd "$directory"
-mkdir -p interfaces examples/c examples/store
+mkdir -p interfaces c examples/c examples/store
 cp "$project"/interfaces/calc.x "$project"/interfaces/kv.x interfaces
-cp "$project"/examples/c/Makefile "$project"/examples/c/*.[ch] examples/c
+cp -R "$project"/c/Makefile "$project"/c/include "$project"/c/src c
+cp "$project"/examples/c/Makefile "$project"/examples/c/calc_client.c "$project"/examples/c/kv_client.c examples/c
 cp "$project"/examples/store/hot_key_reader.py examples/store
 
 act() {
@@ -159,7 +160,7 @@ if ! has_c_toolchain >/dev/null 2>&1; then
 elif ! ./probe 2>/dev/null; then
     echo "# Skipped, because programs cannot run in ${directory%/*}. Set TMPDIR to another directory."
 else
-    run "make -s -C examples/c"
+    run "make -s -j2 -C examples/c"
     run "examples/c/kv_client $KVCTL_SERVER get mykey"
     case $registry in
         rpcbind) run "examples/c/calc_client localhost multiply 7 6" ;;
