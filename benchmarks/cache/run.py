@@ -6,7 +6,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from benchmarks.cache import from_c, hits, publishing, readers
+from benchmarks.cache import hits, publishing, readers
 from benchmarks.peers import find_versions
 from benchmarks.report import Section
 
@@ -14,16 +14,13 @@ NOTE = "Each time in nanoseconds is the median of its rounds, and is divided by 
 
 
 def run(*, quick: bool) -> Section:
-    """Run all parts. Needs gcc, rpcgen and taskset, and skips peers that are not installed."""
+    """Run all parts. Needs taskset, and skips peers that are not installed."""
     # In the current directory and not in /tmp, which may be in memory.
     directory = Path(tempfile.mkdtemp(prefix="bench-cache-", dir=Path.cwd()))
     try:
-        for part in ("hits", "c", "readers", "publishing"):
+        for part in ("hits", "readers", "publishing"):
             (directory / part).mkdir()
         rows, figures = hits.run(directory / "hits", quick=quick)
-        c_rows, c_figures = from_c.run(directory / "c", quick=quick)
-        rows += c_rows
-        figures |= c_figures
         rows += readers.run(directory / "readers", quick=quick)
         rows += publishing.run(directory / "publishing", quick=quick)
     finally:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 import threading
@@ -14,9 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import kvstore
+from benchmarks.c_library.build import link_with_library
 
 HERE = Path(__file__).parent
-PROJECT = HERE.parents[1]
 PYTHON_READER = (sys.executable, str(HERE / "reader.py"))
 
 KEY = "config"
@@ -35,15 +34,8 @@ class Batch(NamedTuple):
 
 
 def build_c_reader(directory: Path) -> Path:
-    """Build `reader.c` with stock rpcgen and the examples' cache reader, and return the program."""
-    examples = PROJECT / "examples" / "c"
-    shutil.copy(PROJECT / "interfaces" / "kv.x", directory)
-    subprocess.run(["rpcgen", "kv.x"], cwd=directory, check=True)
-    gcc = ["gcc", "-O2", "-I.", f"-I{examples}", "-I/usr/include/tirpc"]
-    library = [str(examples / "kv_cache.c"), str(examples / "kv_connection.c")]
-    sources = [str(HERE / "reader.c"), *library, "kv_clnt.c", "kv_xdr.c"]
-    subprocess.run([*gcc, *sources, "-ltirpc", "-o", "reader"], cwd=directory, check=True)
-    return directory / "reader"
+    """Build `reader.c` with the C library, and return the program."""
+    return link_with_library(HERE / "reader.c", directory)
 
 
 @contextmanager

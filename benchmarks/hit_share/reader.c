@@ -6,7 +6,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "kv_cache.h"
+#include <kv_store.h>
 
 static double monotonic(void)
 {
@@ -17,28 +17,27 @@ static double monotonic(void)
 
 int main(int argc, char **argv)
 {
-    kv_cache_options options = {.timeout_ms = 15000};
-    kv_cache *cache = argc == 6 ? kv_cache_open(argv[1], &options) : NULL;
-    if (cache == NULL) {
+    if (argc != 6) {
         fputs("usage: reader SERVERS KEY MAX_AGE_MS READS PAUSE_US\n", stderr);
         return 2;
     }
+    kv_store_options options = {.timeout_ms = 15000, .max_age_ms = atoi(argv[3])};
+    kv_store *store = kv_store_open(argv[1], &options);
     const char *key = argv[2];
-    int max_age_ms = atoi(argv[3]), reads = atoi(argv[4]), pause_us = atoi(argv[5]);
-    for (;;) {
-        kv_cache_result result;
+    int reads = atoi(argv[4]), pause_us = atoi(argv[5]);
+    for (char *value = NULL;;) {
         int hits = 0;
         double start = monotonic();
         for (int i = 0; i < reads; i++) {
-            int code = kv_cache_get(cache, key, strlen(key), max_age_ms, &result);
-            if (code != KV_OK) {
-                fprintf(stderr, "reader: code %d: %s\n", code, result.error);
+            free(value);
+            if (kv_store_get(store, KV_STRING(key), &value, NULL) != KV_OK) {
+                fprintf(stderr, "reader: %s\n", kv_store_error(store));
                 return 1;
             }
-            hits += result.is_hit;
+            hits += *kv_store_miss_reason(store) == '\0';
         }
         double end = monotonic();
-        printf("%.9f %.9f %d %d\n", start, end, hits, atoi(result.value));
+        printf("%.9f %.9f %d %d\n", start, end, hits, atoi(value));
         fflush(stdout);
         usleep(pause_us);
     }
