@@ -60,7 +60,7 @@ def _steps(text: str) -> Iterator[Step]:
         paragraph = text[: block.start()].rstrip().rpartition("\n\n")[2]
         if language == "console":
             yield from steps(block[0])
-        elif file := re.search(r"`(\w+\.(?:x|py))`", paragraph):
+        elif file := re.search(r"`([\w/]+\.(?:c|x|py))`", paragraph):
             yield Step("", f"printf %s {shlex.quote(code)} >{file[1]}", [])
         else:
             yield Step("", f"python -c {shlex.quote(code)}", re.findall(r"  # (.*)", code))
