@@ -16,7 +16,8 @@ struct hot_keys {
     struct segment segment;
     size_t local;        /* the segment's node */
     int64_t avoid_until; /* if it has failed us, until its segment is at least this recent */
-    uint8_t name[1 + KV_NAME_MAX + KV_KEY_MAX];
+    uint8_t name[1 + KV_NAME_MAX + KV_KEY_MAX]; /* of the last read */
+    size_t name_size;
     crc_table crc_table;
     char miss_reason[TEXT_BYTES];
     struct lookup lookups[];
@@ -181,7 +182,11 @@ int hot_keys_get(kv_store *store, const void *key, size_t key_size, kv_item *ite
     struct hot_keys *hot = store->hot_keys;
     struct segment *segment = &hot->segment;
     size_t size = 1 + hot->name[0] + key_size;
-    memcpy(hot->name + 1 + hot->name[0], key, key_size);
+    if (size != hot->name_size || memcmp(hot->name + size - key_size, key, key_size) != 0) {
+        memcpy(hot->name + size - key_size, key, key_size);
+        hot->name_size = size;
+        segment->fingerprint = 0;
+    }
     close_foreign_segment(store);
     const char *miss = segment_read(segment, store, hot->name, size, item);
     if (miss != NULL)

@@ -170,10 +170,8 @@ void segment_count(struct segment *segment, int counter)
         __atomic_fetch_add(segment->lane + counter, 1, __ATOMIC_RELAXED);
 }
 
-/* Return the number of the slot with this name's fingerprint, or -1. */
-static ssize_t find_slot(const struct segment *segment, const uint8_t *name, size_t size)
+static word compute_fingerprint(const word *header, const uint8_t *name, size_t size)
 {
-    const word *header = segment->header;
     word rest = 1, chunk; /* of the name as a big-endian number, divided by the prime */
     for (size_t i = 0; i < size % 8; i++)
         rest = rest << 8 | name[i];
@@ -183,8 +181,16 @@ static ssize_t find_slot(const struct segment *segment, const uint8_t *name, siz
     }
     double_word product = (double_word) rest * header[FACTOR];
     word fingerprint = (word) (product ^ product >> 61) * header[FACTOR];
-    if (fingerprint == 0)
-        fingerprint = 1;
+    return fingerprint ? fingerprint : 1;
+}
+
+/* Return the number of the slot with this name's fingerprint, or -1. */
+static ssize_t find_slot(struct segment *segment, const uint8_t *name, size_t size)
+{
+    const word *header = segment->header;
+    if (segment->fingerprint == 0)
+        segment->fingerprint = compute_fingerprint(header, name, size);
+    word fingerprint = segment->fingerprint;
     word first = ((fingerprint >> 32) * header[BUCKETS] >> 32) * header[WAYS];
     for (word i = first; i < first + header[WAYS]; i++)
         if (load(segment->data + FINGERPRINTS + i) == fingerprint)

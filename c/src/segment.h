@@ -17,6 +17,7 @@ struct segment {
     word *stats, *lane;
     word header[HEADER_WORDS]; /* a verified copy, so that damage cannot change any bounds */
     size_t slot_count, data_bytes, stats_bytes;
+    word fingerprint;        /* of the last name; set it to 0 before you read another */
     word *copy;              /* of the slot that was read last */
     const word *copied_slot; /* NULL unless the copy is intact */
     const uint32_t (*crc_table)[256];
