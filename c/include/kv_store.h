@@ -59,7 +59,7 @@ int kv_store_version(void);  /* of the library that is loaded */
 
 typedef struct kv_store kv_store;
 
-/* Zero or NULL selects the default. The comments name the variable that kvctl reads for an option. */
+/* Zero or NULL selects the default, so start from {0}, or {} in C++. KVCTL_... are kvctl's variables. */
 typedef struct {
     uint64_t timeout_ms;    /* KVCTL_TIMEOUT: for a call with all its retries; 5,000 by default. A slow
                                name server can add its own delay. */
@@ -86,7 +86,7 @@ kv_store *kv_store_open_sized(const char *servers, const kv_store_options *optio
  * is NULL, it is KVCTL_SERVER, or else localhost:9001, and unset options come from their variables.
  *
  * On failure, return NULL and set errno to EINVAL or ENOMEM; kv_store_error(NULL) then says why. All
- * functions accept that NULL, and fail with the same text, so you can leave the check to the first call.
+ * functions accept that NULL, and return KV_INVALID with the same text.
  */
 static inline kv_store *kv_store_open(const char *servers, const kv_store_options *options)
 {

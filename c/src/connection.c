@@ -145,7 +145,8 @@ static bool parse_reply(struct connection *connection, const struct rpc_call *ca
         return true; /* the verifier tells whether it offers TLS */
     if (!is_accepted && message.rjcted_rply.rj_stat == AUTH_ERROR)
         return connection_fail(connection, KV_DENIED, message.rjcted_rply.rj_why == AUTH_TOOWEAK
-                               ? "the node accepts only encrypted calls; set the option tls_ca or use_tls"
+                               ? "the node accepts only TLS; set the option tls_ca, or pass NULL as the "
+                                 "servers to use kvctl's variables"
                                : "the node has rejected our AUTH_SYS credential; see its log");
     if (status == PROC_UNAVAIL || status == GARBAGE_ARGS)
         return connection_fail(connection, KV_UNSUPPORTED, "the node does not know this call; upgrade it");

@@ -17,7 +17,7 @@ SANITIZERS = ("-fsanitize=address,undefined", "-fno-sanitize-recover=all")
 
 
 class CLibrary(NamedTuple):
-    """A build of the static library. `flags` include the sanitizers if they work on this machine."""
+    """A build of the static library. `flags` include the sanitizers if they work here."""
 
     directory: Path
     flags: tuple[str, ...]
