@@ -117,8 +117,8 @@ typedef struct kv_store_item {
  * acknowledged before the call.
  *
  * With the option `max_age_ms`, it may miss writes younger than that, but none that this store has made,
- * listed or watched. Hot keys then come from the shared memory of a node on this host, provided that it
- * is among `servers`, that you run as its user or in its --cache-group, and that `user` is not set.
+ * listed or watched. Hot keys then come from a node's shared-memory segment, if that node is on this host
+ * and among `servers`, you run as its user or in its --cache-group, and `user` is not set.
  */
 int kv_store_read(kv_store *store, const void *key, size_t key_size, kv_store_item **item);
 
@@ -148,7 +148,8 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
  *
  * If nothing changes in time, or a signal handler runs, the code is KV_OK and `*changes` is NULL. After
  * KV_COMPACTED, which also follows a restore from a backup, you have missed changes: list the keys
- * again. In an outage, it returns KV_UNAVAILABLE within 10 seconds plus the store's timeout.
+ * again. In an outage, it returns KV_UNAVAILABLE within 10 seconds plus the store's timeout, or after a
+ * signal once it has tried each node.
  */
 int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned flags, uint64_t *revision,
                    uint64_t wait_ms, kv_store_item **changes);
@@ -178,15 +179,18 @@ int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64
 
 /*
  * Keep a key alive for `ttl_ms` more. Begin with `*lease` set to 0, and repeat the call after each third
- * of that time, also after errors, with the same key, TTL and `lease`. To unregister, delete the key.
+ * of that time, also after errors, with the same key, TTL and `lease`.
  *
  * The first call puts the key, even if it exists. Later ones renew it without waking watchers, and put
- * it again if it has expired, was deleted, or `value` has changed. While the key holds somebody else's
- * put, they return KV_CONFLICT. A renewal tries several nodes within half of `ttl_ms`. You need the
- * rights to read and write the key.
+ * it again if `value` has changed, or if it has expired or was deleted, which also changes `*lease`.
+ * While the key holds somebody else's put, they return KV_CONFLICT. A renewal tries several nodes within
+ * half of `ttl_ms`. You need the rights to read and write the key.
  */
 int kv_store_register(kv_store *store, const void *key, size_t key_size, const void *value,
                       size_t value_size, uint64_t ttl_ms, uint64_t *lease);
+
+/* Delete the key of a registration, unless somebody else has put it since, as your successor may have. */
+int kv_store_unregister(kv_store *store, uint64_t lease);
 
 /* For transactions, shared leases, ranges and old revisions, see kv_store_call.h. */
 

@@ -25,7 +25,8 @@ bool address_parse(struct address *address, const char *text, size_t size)
     else
         sscanf(text, "%255[^:/ ]%n:%5[0-9]%n", host, &end, port, &end);
     bool has_valid_port = port[0] == '\0' || (atoi(port) > 0 && atoi(port) <= 65535);
-    return end > 0 && text[end] == '\0' && has_valid_port;
+    bool is_only_port = text[strspn(text, "0123456789")] == '\0';
+    return end > 0 && text[end] == '\0' && has_valid_port && !is_only_port;
 }
 
 bool address_is_local(const struct address *address)

@@ -401,3 +401,14 @@ int kv_store_register(kv_store *store, const void *key, size_t key_size, const v
     return code != KV_CONFLICT ? code
                                : store_fail(store, code, "somebody else has put the key; use another");
 }
+
+int kv_store_unregister(kv_store *store, uint64_t lease)
+{
+    int code = store_begin(store, true);
+    if (code == KV_OK && lease != 0)
+        code = call_for_code(store, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = lease});
+    if (code != KV_LEASE_UNKNOWN)
+        return code;
+    store->may_have_happened = false;
+    return store_fail(store, KV_OK, "%s", "");
+}

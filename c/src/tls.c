@@ -83,7 +83,7 @@ int tls_load(struct security *security, char problem[TEXT_BYTES])
     const char *file = has_memory ? load_files(context, security) : "OpenSSL";
     if (file != NULL) {
         snprintf(problem, TEXT_BYTES, "%.1000s: %s; %s", file, take_error(&(int) {0}), has_memory
-                 ? "TLS needs files in PEM format, and the key of the certificate without a passphrase"
+                 ? "the files must be PEM, and the key must match the certificate and have no passphrase"
                  : "free some memory, and retry");
         SSL_CTX_free(context);
         return has_memory ? KV_INVALID : KV_NO_MEMORY;
@@ -107,11 +107,12 @@ static bool fail_tls(struct connection *connection)
     const char *text = take_error(&reason);
     long verdict = connection->tls ? SSL_get_verify_result(connection->tls) : X509_V_OK;
     if (verdict != X509_V_OK)
-        return connection_fail(connection, KV_DENIED, "cannot trust the node's certificate: %s; check the "
-                               "options tls_ca and tls_server_name", X509_verify_cert_error_string(verdict));
+        return connection_fail(connection, KV_DENIED, "cannot trust the node's certificate: %s; check "
+                               "tls_ca and tls_server_name, or their KVCTL_ variables",
+                               X509_verify_cert_error_string(verdict));
     if (reason > SSL_AD_REASON_OFFSET && reason < SSL_AD_REASON_OFFSET + 256) /* an alert */
-        return connection_fail(connection, KV_DENIED, "the node has ended TLS: %s; check the options "
-                               "tls_cert and tls_key", text);
+        return connection_fail(connection, KV_DENIED, "the node has ended TLS: %s; check tls_cert and "
+                               "tls_key, or their KVCTL_ variables", text);
     return connection_fail(connection, KV_UNAVAILABLE, "TLS has failed: %s", text);
 }
 

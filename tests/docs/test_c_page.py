@@ -11,11 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore._generated import kv
 from kvstore.cli.base.exit_codes import ExitCode
 from tests.docs.pages import PATH, PROJECT, Terminal, blocks, page, run, section, steps
 from tests.interop.c_programs import STRICT_WARNINGS, copy_examples
-from tests.kvstore.cli.scripted_server import error, item, serving
 from tests.kvstore.cluster import Kvd
 from tests.support.environment.network_namespaces import PrivateHost, first_line, stop
 
@@ -131,6 +129,13 @@ def test_watcher_sees_services_come_and_go(
             assert run(*kvctl, "get", "services/web/host-a").returncode == ExitCode.NEGATIVE_RESULT
         assert first_line(watcher.stdout) == GONE
 
+    service = start(register)
+    assert first_line(watcher.stdout) == REGISTERED
+    run(*kvctl, "put", "services/web/host-a", "successor").check_returncode()
+    service.terminate()
+    assert service.wait(60) == 0
+    assert run(*kvctl, "get", "services/web/host-a").stdout == "successor\n"
+
 
 def test_static_linking(reader: Reader, node: Kvd) -> None:
     compiler, pkg_config = re.findall(r"static linking, use `(.*?)` and `(.*?)`", PAGE)[0]
@@ -141,14 +146,16 @@ def test_static_linking(reader: Reader, node: Kvd) -> None:
     assert run(reader.directory / "app", env=variables(node)).stdout == "1\n"
 
 
-def test_other_procedure_has_its_consistency(reader: Reader) -> None:
+def test_transaction_moves_job_once(reader: Reader, node: Kvd) -> None:
     (snippet,) = blocks(section(PAGE, "## Other procedures"), "c")
     start = "#include <stdio.h>\n#include <kv_store_call.h>\nint main(void) {\n"
-    program = reader.build("get", f"{start}kv_store *store = kv_store_open(0, 0);\n{snippet}}}\n")
-    replies = {"GET": item(b"colour", b"red"), "STATUS": error(kv.KV_DENIED, "no members for you")}
-    with serving(replies) as (server, node):
-        assert run(program, env={"KVCTL_SERVER": server, "KVCTL_TIMEOUT": "60"}).stdout == "red\n"
-    assert [call.header.consistency for call in node.calls["GET"]] == [kv.KV_LEASE]
+    program = reader.build("move", f"{start}kv_store *store = kv_store_open(0, 0);\n{snippet}}}\n")
+    node.ctl("put", "job", "ready")
+    assert [run(program, env=variables(node)).stdout for _ in range(2)] == [
+        "moved\n",
+        "not ready\n",
+    ]
+    assert node.ctl("get", "done") == b"job\n"
 
 
 def test_copy_of_examples_uses_installed_library(reader: Reader, node: Kvd, tmp_path: Path) -> None:
