@@ -1,15 +1,12 @@
-"""The C reader of hot keys (examples/c/kv_cache.c) in its own process, and a fake node for it."""
+"""The C library as a reader of hot keys in its own process, and a fake node for it."""
 
 from __future__ import annotations
 
 import os
-import platform
-import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,13 +17,11 @@ from kvstore.hotcache.layout import Geometry
 from kvstore.hotcache.node_segment import CacheSegment
 from kvstore.hotcache.segments import boot_clock
 from kvstore.hotcache.writer import SegmentWriter
-from tests.interop.c_programs import HEADERS, INTERFACES, PROJECT, SOURCES, require_tools
+from tests.interop.c_library import GUARDED_MMAP, LIBRARY, CLibrary
+from tests.interop.c_programs import SOURCES
 from tests.kvstore.cli.scripted_server import ScriptedServer, item, serving, status_fields
 from tests.kvstore.cluster import within
 from tests.kvstore.hotcache.real_segments import clean_host, writing
-
-HAS_SANITIZER = platform.machine() == "x86_64"
-"""False on ARM64, which we test in QEMU, where the sanitizers don't work."""
 
 SECOND = 10**9
 LONG_MS = 300_000
@@ -34,30 +29,15 @@ FROM_NODE = b"from the node"
 GEOMETRY = Geometry(buckets=1, ways=8, slot_bytes=128)
 
 
-@cache
-def build_driver(parent: Path) -> Path:
-    """Compile c/cache_driver.c, once for each `parent` directory."""
-    require_tools()
-    directory = parent / "cache-driver"
-    directory.mkdir()
-    shutil.copy(INTERFACES["kv"], directory)
-    gcc = ["gcc", "-I.", f"-I{HEADERS}", f"-I{PROJECT}/examples/c"]
-    # With a position-independent program, older sanitizers crash at random on newer kernels.
-    sanitizers = ["-g", "-no-pie", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
-    connection = f"{PROJECT}/examples/c/kv_connection.c"
-    sources = [f"{SOURCES}/cache_driver.c", connection, "kv_xdr.o", "-pthread", "-ltirpc"]
-    sources += ["-Wl,--wrap=getaddrinfo", f"{SOURCES}/several_addresses.c"]
-    for command in (
-        ["rpcgen", "kv.x"],
-        [*gcc, "-c", "kv_xdr.c"],
-        [*gcc, *(sanitizers if HAS_SANITIZER else ["-O2"]), *sources, "-o", "driver"],
-    ):
-        subprocess.run(command, cwd=directory, check=True)
-    return directory / "driver"
+def build_driver(library: CLibrary) -> Path:
+    """Return c/cache_driver.c as a program."""
+    objects = [path for path in library.objects if path.name != "segment.o"]
+    sources = (f"-I{LIBRARY}/src", SOURCES / "cache_driver.c", *GUARDED_MMAP)
+    return library.link("cache_driver", *sources, *objects, with_archive=False)
 
 
 class Result(NamedTuple):
-    """The code of `kv_cache_get`, and its `kv_cache_result`."""
+    """The outcome of `kv_store_read`."""
 
     code: int
     value: bytes | None
@@ -69,7 +49,7 @@ class Result(NamedTuple):
 
 @dataclass
 class CReader:
-    """One `kv_cache`."""
+    """One `kv_store`."""
 
     process: subprocess.Popen[str]
 

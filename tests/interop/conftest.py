@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.c_library import CLibrary, build_library
+from tests.interop.c_operations import Operations
 from tests.interop.c_programs import STYLES, CBuilder
 from tests.interop.c_reader import build_driver
 from tests.interop.torture import Torture
@@ -24,6 +26,18 @@ def torture(tmp_path_factory: pytest.TempPathFactory) -> Torture:
 
 
 @pytest.fixture(scope="session")
-def driver(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the program that runs the C reader of hot keys."""
-    return build_driver(tmp_path_factory.getbasetemp())
+def library(tmp_path_factory: pytest.TempPathFactory) -> CLibrary:
+    """Return the C library, built with the sanitizers."""
+    return build_library(tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def driver(library: CLibrary) -> Path:
+    """Return the program that reads hot keys with the C library."""
+    return build_driver(library)
+
+
+@pytest.fixture(scope="session")
+def operations(library: CLibrary) -> Operations:
+    """Return the program that calls any public function of the C library."""
+    return Operations(library)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import errno
 import os
+import platform
 import random
 import shutil
-import socket
 import struct
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
@@ -23,7 +21,6 @@ from kvstore.hotcache.segments import boot_clock, segment_proof, stats_name
 from tests.interop.c_reader import (
     FROM_NODE,
     GEOMETRY,
-    HAS_SANITIZER,
     CReader,
     FakeNode,
     c_reader,
@@ -201,7 +198,7 @@ def test_absurd_header_with_a_valid_proof_is_safe(driver: Path, node: FakeNode) 
         data[:] = intact
 
 
-if HAS_SANITIZER:
+if platform.machine() == "x86_64":  # we test ARM64 in QEMU, where the sanitizers don't work
 
     @pytest.mark.parametrize("words", [0, 1 << 29])
     def test_sanitizer_sees_overrun_of_mapping(driver: Path, node: FakeNode, words: int) -> None:
@@ -258,19 +255,6 @@ def test_wrong_file_is_not_used(node: FakeNode, reader: CReader, forgery: str, r
     assert reason in result.miss_reason
 
 
-def test_other_cluster_is_ignored(driver: Path, node: FakeNode) -> None:
-    with fake_node() as other:
-        other.server.script["GET"] = error(kv.KV_WRONG_CLUSTER, "not ours")
-        node.announce(cache_segment="")
-        for servers, cluster in (
-            (f"{node.address},{other.address}", 0),
-            (f"{other.address},{node.address}", node.server.header.cluster_id),
-        ):
-            with c_reader(driver, servers, cluster=cluster) as reader:
-                assert reader.get(b"k").value == FROM_NODE
-        assert other.server.calls["GET"][0].header.cluster_id == node.server.header.cluster_id
-
-
 def test_local_node_is_preferred_unless_cut_off(driver: Path, node: FakeNode) -> None:
     with fake_node() as remote, c_reader(driver, f"{remote.address},{node.address}") as reader:
         remote.announce(cache_segment="/sunrpc-kv-elsewhere")
@@ -284,29 +268,3 @@ def test_local_node_is_preferred_unless_cut_off(driver: Path, node: FakeNode) ->
         node.server.script["GET"] = item(b"k", FROM_NODE)
         node.set_age(-2)  # as it would be two seconds later
         assert reader.get(b"cold").value == FROM_NODE
-
-
-def test_silent_server_fails_in_time_despite_signals(driver: Path) -> None:
-    with (
-        socket.create_server(("127.0.0.1", 0), backlog=0) as silent,  # later connects hang, too
-        c_reader(driver, f"localhost:{silent.getsockname()[1]}", timeout_ms=500) as reader,
-    ):
-        reader.run("alarms", 10_000)
-        start = time.monotonic()
-        result = reader.get(b"k")
-        assert time.monotonic() - start < 5
-        assert result.code == kv.KV_UNAVAILABLE
-        assert "timed out" in result.error.lower()
-
-
-def test_final_errors_are_not_retried(node: FakeNode, reader: CReader) -> None:
-    node.server.script["GET"] = error(kv.KV_DENIED, "not for you")
-    result = reader.get(b"x" * kv.KV_KEY_MAX)
-    assert (result.code, result.error) == (kv.KV_DENIED, f"{node.address}: not for you")
-    assert reader.get(b"").code == reader.get(b"x" * (kv.KV_KEY_MAX + 1)).code == kv.KV_INVALID
-    assert len(node.server.calls["GET"]) == 1
-
-
-@pytest.mark.parametrize("servers", ["", "a,", "a:", "a:65536", "a:1x", "[::1", "/" * 108, "a, b"])
-def test_invalid_address_is_rejected(driver: Path, servers: str) -> None:
-    assert subprocess.call([driver, servers, "", "0", "0"]) == errno.EINVAL

@@ -1,56 +1,43 @@
-/* cache_driver SERVERS NAMESPACE CLUSTER TIMEOUT_MS: runs examples/c/kv_cache.c for c_reader.py.
+/* cache_driver SERVERS NAMESPACE CLUSTER TIMEOUT_MS: reads hot keys for c_reader.py.
 
    Each line of input is a command, a number, and a key in hexadecimal, and gets one line in reply. */
 #define _GNU_SOURCE
 #include <assert.h>
+#include <errno.h>
 #include <grp.h>
+#include <inttypes.h>
 #include <pthread.h>
-#include <stdint.h>
-#include <sys/mman.h>
 #include <sys/sem.h>
-#include <sys/time.h>
 #include <sys/wait.h>
 
-#ifdef __SANITIZE_ADDRESS__
-#include <sanitizer/asan_interface.h>
+#include "guarded_mmap.h"
 
-/* AddressSanitizer doesn't know where a mapping ends. So poison the rest of its last page, and put
-   more inaccessible memory around it than a slot's two 32-bit sizes can skip. */
-static const size_t GUARD = 1ul << 34;
-
-static void *guarded_mmap(void *hint, size_t size, int protection, int flags, int fd, off_t offset)
-{
-    char *area = mmap(hint, size + 2 * GUARD, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    assert(area != MAP_FAILED);
-    ASAN_POISON_MEMORY_REGION(area + GUARD + size, -size % 4096);
-    return mmap(area + GUARD, size, protection, flags | MAP_FIXED, fd, offset);
-}
-
-static int guarded_munmap(void *memory, size_t size)
-{
-    ASAN_UNPOISON_MEMORY_REGION((char *) memory + size, -size % 4096);
-    return munmap((char *) memory - GUARD, size + 2 * GUARD);
-}
-#define mmap guarded_mmap
-#define munmap guarded_munmap
-#endif
-
+/* This file takes the place of segment.o, to see each of its loads. */
 static void before_load(const void *address, int order);
 #define __atomic_load_n(address, order) (before_load(address, order), __atomic_load_n(address, order))
-#include "kv_cache.c"
+#include "segment.c"
 
-static kv_cache *cache;
+static kv_store *store;
 static const char *servers;
+static kv_store_options options = {.max_age_ms = 60000};
 static bool is_stepping;
 
 /* Report a load from DATA, and wait for an empty line. */
 static void before_load(const void *address, int order)
 {
-    size_t offset = (uintptr_t) address - (uintptr_t) cache->segment.data;
-    if (is_stepping && offset < cache->segment.data_bytes) {
+    size_t offset = (uintptr_t) address - (uintptr_t) mapped_data;
+    if (is_stepping && offset < mapped_size) {
         printf("load %zu %d\n", offset / 8, order == __ATOMIC_ACQUIRE);
         assert(getchar() == '\n');
     }
+}
+
+/* Changing the age lets a test fill the store's state with reads that are sure to hit. */
+static int read_with_age(kv_store *store, const char *key, size_t size, unsigned max_age_ms,
+                         kv_store_item **item)
+{
+    store->max_age_ms = max_age_ms;
+    return kv_store_read(store, key, size, item);
 }
 
 static void get(const char *hex, unsigned max_age_ms)
@@ -59,33 +46,35 @@ static void get(const char *hex, unsigned max_age_ms)
     size_t size = 0;
     while (sscanf(hex + 2 * size, "%2hhx", (unsigned char *) key + size) == 1)
         size++;
-    kv_cache_result result;
-    int code = kv_cache_get(cache, key, size, max_age_ms, &result);
-    assert(code == KV_OK ? result.value[result.size] == '\0' : result.value == NULL);
-    assert((code == KV_OK || code == KV_NOT_FOUND) == (*result.error == '\0'));
-    assert(code == KV_INVALID || result.is_hit == (*result.miss_reason == '\0'));
+    kv_store_item *item;
+    int code = read_with_age(store, key, size, max_age_ms, &item);
+    assert(code == KV_OK ? item->value[item->value_size] == '\0' : item == NULL);
+    assert((code == KV_OK) == (*kv_store_error(store) == '\0'));
     printf("%d\t", code);
-    for (size_t i = 0; i < result.size; i++)
-        printf("%02hhx", result.value[i]);
-    printf("\t%" PRIu64 "\t%d\t%s\t%s\n", result.mod_revision, result.is_hit, result.miss_reason,
-           result.error);
+    for (size_t i = 0; item != NULL && i < item->value_size; i++)
+        printf("%02hhx", item->value[i]);
+    const char *reason = kv_store_miss_reason(store);
+    printf("\t%" PRIu64 "\t%d\t%s\t%s\n", item ? item->revision : 0, *reason == '\0', reason,
+           kv_store_error(store));
+    free(item);
 }
 
 /* Read a key that is its own value, until there were both many calls and many hits. */
-static void read_often(kv_cache *cache, const char *key)
+static void read_often(kv_store *store, const char *key)
 {
-    kv_cache_result result;
-    for (int i = 0, hits = 0; hits < 50; i++, hits += result.is_hit) {
-        assert(kv_cache_get(cache, key, 1, i % 2 * 60000, &result) == KV_OK);
-        assert(strcmp(result.value, key) == 0 && *cache->error == '\0'); /* no attempt has failed */
+    for (int i = 0, hits = 0; hits < 50; i++, hits += *kv_store_miss_reason(store) == '\0') {
+        kv_store_item *item;
+        assert(read_with_age(store, key, 1, i % 2 * 60000, &item) == KV_OK);
+        assert(strcmp(item->value, key) == 0);
+        free(item);
     }
 }
 
 static void *run_thread(void *key)
 {
-    kv_cache *own = kv_cache_open(servers, &(kv_cache_options) {.timeout_ms = 100000});
+    kv_store *own = kv_store_open(servers, &options);
     read_often(own, key);
-    kv_cache_close(own);
+    kv_store_close(own);
     return NULL;
 }
 
@@ -94,38 +83,40 @@ static void read_concurrently(void)
     int status;
     pthread_t threads[2];
     if (fork() == 0) {
-        read_often(cache, "a");
-        kv_cache_close(cache);
+        read_often(store, "a");
+        kv_store_close(store);
         _exit(0);
     }
     pthread_create(&threads[0], NULL, run_thread, "b");
     pthread_create(&threads[1], NULL, run_thread, "c");
-    read_often(cache, "d");
+    read_often(store, "d");
     pthread_join(threads[0], NULL);
     pthread_join(threads[1], NULL);
     assert(wait(&status) > 0 && status == 0);
 }
 
-/* Add to the segment's semaphore as docs/store/hotcache-layout.md says. kv_cache.c does without it. */
+/* Add to the segment's semaphore as docs/store/hotcache-layout.md says. The library does without it. */
 static bool add_to_semaphore(short amount)
 {
-    uint64_t tag;
-    assert(sscanf(cache->segment.path, "/dev/shm/sunrpc-kv-%*x-%*u-%" SCNx64, &tag) == 1);
+    uint64_t tag = 0;
+    char line[PATH_MAX];
+    FILE *maps = fopen("/proc/self/maps", "r");
+    while (fgets(line, sizeof line, maps))
+        sscanf(line, "%*[^/]/dev/shm/sunrpc-kv-%*x-%*u-%" SCNx64, &tag);
+    fclose(maps);
+    assert(tag != 0);
     struct sembuf operation = {.sem_op = amount, .sem_flg = SEM_UNDO | IPC_NOWAIT};
     return semop(semget(tag % INT32_MAX + 1, 1, 0), &operation, 1) == 0;
-}
-
-static void on_alarm(int number)
-{
-    (void) number;
 }
 
 int main(int argc, char **argv)
 {
     assert(argc == 5);
     servers = argv[1];
-    kv_cache_options options = {argv[2], strtoull(argv[3], NULL, 10), atoi(argv[4])};
-    if ((cache = kv_cache_open(servers, &options)) == NULL)
+    options.name_space = argv[2];
+    options.cluster_id = strtoull(argv[3], NULL, 10);
+    options.timeout_ms = atoi(argv[4]);
+    if ((store = kv_store_open(servers, &options)) == NULL)
         return errno;
     setlinebuf(stdout);
     char line[4 * KV_KEY_MAX], command[16];
@@ -144,23 +135,20 @@ int main(int argc, char **argv)
         if (strcmp(command, "release") == 0) {
             assert(add_to_semaphore(1));
         } else if (strcmp(command, "require") == 0) {
-            kv_cache_require_revision(cache, number);
+            kv_store_require_revision(store, number);
         } else if (strcmp(command, "concurrent") == 0) {
             read_concurrently();
         } else if (strcmp(command, "user") == 0) {
             assert(seteuid(number) == 0);
         } else if (strcmp(command, "group") == 0) {
             assert(setgroups(0, NULL) == 0 && setegid(number) == 0);
-        } else if (strcmp(command, "alarms") == 0) {
-            signal(SIGALRM, on_alarm);
-            setitimer(ITIMER_REAL, &(struct itimerval) {{0, number}, {0, number}}, NULL);
         } else {
             assert(strcmp(command, "overrun") == 0);
-            load(cache->segment.data + cache->segment.data_bytes / 8 + number);
+            (void) ((const volatile uint64_t *) (mapped_data + mapped_size))[number];
         }
         puts("done");
     }
-    kv_cache_close(cache);
-    cache = NULL; /* so that LeakSanitizer reports whatever is left */
+    kv_store_close(store);
+    store = NULL; /* so that LeakSanitizer reports whatever is left */
     return seteuid(getuid());
 }

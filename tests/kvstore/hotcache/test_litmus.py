@@ -20,6 +20,7 @@ from typing import NamedTuple
 import pytest
 
 from kvstore.hotcache.layout import GATE, KNOWN_AT, STATE_BYTES
+from tests.interop.c_library import build_library
 from tests.interop.c_reader import GEOMETRY, build_driver, c_reader, fake_node
 
 HERD = shutil.which(Path(__file__).parents[3] / "build/herd/herd7") or shutil.which("herd7")
@@ -50,7 +51,7 @@ SCENARIOS = {
     "copy first, old record": [PUT, "version?8 record?0 gate?1 version?8"],
 }
 C_SCENARIOS = [name for name in SCENARIOS if name.startswith(("age", "own write", "copy first"))]
-"""The scenarios whose last process is examples/c/kv_cache.c."""
+"""The scenarios whose last process is c/src/segment.c."""
 
 BARRIER = "DMB ISH"
 
@@ -77,7 +78,7 @@ class Variant(NamedTuple):
 
 VARIANTS = {
     "both barriers": Variant(BARRIER, BARRIER, is_wrong=False),
-    "kv_cache.c": Variant("", BARRIER, is_wrong=False, read="LDAPR"),
+    "the C library": Variant("", BARRIER, is_wrong=False, read="LDAPR"),
     "none before reads": Variant("", BARRIER, is_wrong=True),
     "none after writes": Variant(BARRIER, "", is_wrong=True),
 }
@@ -138,7 +139,7 @@ def test_release_and_acquire_make_a_barrier(variant: str, tmp_path: Path) -> Non
 
 @pytest.mark.needs("hot keys")
 def test_c_reader_loads_words_as_in_scenarios(tmp_path_factory: pytest.TempPathFactory) -> None:
-    driver = build_driver(tmp_path_factory.getbasetemp())
+    driver = build_driver(build_library(tmp_path_factory))
     loads: list[int] = []
     with fake_node() as node, c_reader(driver, node.address) as reader:
         reader.run("require", 1)
