@@ -50,13 +50,14 @@ static size_t find_peer(const struct sockaddr_in6 *peers, size_t count, const st
  * The family that the resolver prefers comes first, also after a failure. An IPv6 and an IPv4 address
  * usually belong to the same node, whose policy may allow only one of them.
  */
-size_t address_resolve(struct address *address, struct sockaddr_in6 peers[KV_NODES_MAX])
+ssize_t address_resolve(struct address *address, struct sockaddr_in6 peers[KV_NODES_MAX])
 {
     /* "localhost" also means ::1, where another user can listen if the node only has IPv4. */
     const char *host = strcmp(address->host, "localhost") == 0 ? "127.0.0.1" : address->host;
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *list;
-    if (getaddrinfo(host, address->port[0] ? address->port : "111", &hints, &list) != 0)
-        return 0;
+    int error = getaddrinfo(host, address->port[0] ? address->port : "111", &hints, &list);
+    if (error != 0)
+        return error == EAI_MEMORY ? -1 : 0;
     size_t total = 0;
     address->peer_count = 1;
     for (int is_preferred = 1; is_preferred >= 0; is_preferred--) {

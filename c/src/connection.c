@@ -204,15 +204,15 @@ static bool connect_to_host(struct connection *connection, struct address *addre
 {
     struct sockaddr_in6 peers[KV_NODES_MAX];
     int64_t start = now();
-    size_t count = address_resolve(address, peers);
+    ssize_t count = address_resolve(address, peers);
     if (count == 0)
         return connection_fail(connection, KV_UNAVAILABLE, "unknown host; check the name, and DNS");
     /* A lookup takes 5 s if the first name server is down, which would leave no time for the node. */
     connection->lookup_time = now() - start;
     connection->limits.deadline += connection->lookup_time;
     int64_t end = now() + connection->limits.connect_timeout;
-    int error = -1;
-    for (size_t i = 0; i < count && error != 0 && error != ENOMEM; i++) {
+    int error = count < 0 ? ENOMEM : -1;
+    for (ssize_t i = 0; i < count && error != 0 && error != ENOMEM; i++) {
         int64_t deadline = i + 1 < count ? (now() + end) / 2 : end;
         address->peer = peers[i];
         error = address->port[0] ? 0 : look_up_port(connection, &peers[i], deadline);

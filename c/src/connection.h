@@ -29,8 +29,8 @@ struct address {
 bool address_parse(struct address *address, const char *text, size_t size);
 bool address_is_local(const struct address *address);
 
-/* Look up the host, and return the number of its addresses, which `peers` gets in the order to try. */
-size_t address_resolve(struct address *address, struct sockaddr_in6 peers[KV_NODES_MAX]);
+/* Put the host's addresses into `peers` in the order to try. Return how many, or -1 without memory. */
+ssize_t address_resolve(struct address *address, struct sockaddr_in6 peers[KV_NODES_MAX]);
 
 /* How connections prove their identity, and check that of nodes. An unset text is empty. */
 struct security {
