@@ -190,8 +190,8 @@ static int poll_events(kv_store *store, kv_watch_args *arguments, struct item_li
         if (next.revision < MAX(old.revision, 1) ||
             (next.revision == old.revision && next.offset != 0 && next.offset <= old.offset))
             code = fail_without_progress(store);
-        for (const kv_event *event = ok->events.events_val;
-             code == KV_OK && event < ok->events.events_val + ok->events.events_len; event++)
+        const kv_event *event = ok->events.events_val;
+        for (u_int i = 0; code == KV_OK && i < ok->events.events_len; i++, event++)
             code = event->kind == KV_EVENT_PUT || event->kind == KV_EVENT_DELETE
                  ? append_item(store, list, &event->item, event->kind == KV_EVENT_DELETE)
                  : store_fail(store, KV_BAD_REPLY, "an event is of an unknown kind; upgrade this library");
