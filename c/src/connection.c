@@ -311,7 +311,7 @@ int connection_open(struct connection *connection, struct address *address)
     /* Parent and child would read each other's replies. And an idle socket becomes readable when the
        node closes it: noticing that before we send leaves no doubt about the call's outcome. */
     if (connection->address == address && connection->process == process_identity() &&
-        wait_for(connection->fd, POLLIN, 0) == ETIMEDOUT)
+        connection->input_start == connection->input_end && wait_for(connection->fd, POLLIN, 0) == ETIMEDOUT)
         return KV_OK;
     socket_close(connection);
     connection->address = address;
