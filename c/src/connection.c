@@ -284,8 +284,8 @@ static bool log_in(struct connection *connection)
     void *block = NULL;
     if (exchange(connection, &call, connection->security, &block)) {
         const kv_compact_result *result = &((any_reply *) block)->result;
-        if (result->code != KV_OK)
-            connection_fail(connection, result->code > 0 ? result->code : KV_BAD_REPLY, "%s",
+        if (result->code != KV_OK) /* callers would take KV_NOT_FOUND for the answer to their call */
+            connection_fail(connection, result->code > KV_NOT_FOUND ? result->code : KV_BAD_REPLY, "%s",
                             result->kv_compact_result_u.error.message);
     }
     free(block);
