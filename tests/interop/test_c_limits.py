@@ -1,0 +1,106 @@
+"""The C library at the limits that it sets on replies, which a fuzzer's short inputs don't reach."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from contextlib import ExitStack
+
+import pytest
+
+from kvstore._generated import kv
+from tests.interop.c_library import CLibrary
+from tests.interop.c_operations import (
+    ACCEPTED,
+    Call,
+    Operations,
+    answering,
+    encode_reply,
+    fragment,
+)
+from tests.kvstore.cli.scripted_server import (
+    error,
+    item,
+    members_at,
+    range_result,
+    status_fields,
+)
+from tests.support.environment.certificates import authority
+
+pytestmark = pytest.mark.slow
+
+KV_BAD_REPLY = -3
+RECORD_MAX, FRAGMENTS_MAX = 16 << 20, 1 << 16
+STATUS = 1
+VALUE = encode_reply("GET", item(b"k", b"v"))
+NO_MEMBERS = encode_reply("STATUS", status_fields())
+
+
+def after_status(
+    answer: Callable[[Call], bytes], status: bytes = NO_MEMBERS
+) -> Callable[[Call], bytes]:
+    return lambda call: fragment(call.xid + status) if call.procedure == STATUS else answer(call)
+
+
+@pytest.mark.parametrize(("excess", "code"), [(0, kv.KV_OK), (1, KV_BAD_REPLY)])
+def test_size_of_record(operations: Operations, excess: int, code: int) -> None:
+    def answer(call: Call) -> bytes:
+        half = (call.xid + VALUE).ljust(RECORD_MAX // 2, b"\0")
+        return fragment(half, is_last=False) + fragment(bytes(len(half) + excess))
+
+    with answering(after_status(answer)) as server:
+        assert operations.run("get", server)[0] == code
+
+
+@pytest.mark.parametrize(("excess", "code"), [(0, kv.KV_OK), (1, KV_BAD_REPLY)])
+def test_number_of_fragments(operations: Operations, excess: int, code: int) -> None:
+    empty = fragment(b"", is_last=False) * (FRAGMENTS_MAX - 1 + excess)
+    with answering(after_status(lambda call: empty + fragment(call.xid + VALUE))) as server:
+        assert operations.run("get", server)[0] == code
+
+
+def test_reply_with_the_most_items(operations: Operations) -> None:
+    """Such short items need more room than the library guesses at first."""
+    page = encode_reply("RANGE", range_result(*[item(b"")] * kv.KV_ITEMS_MAX))
+    with answering(after_status(lambda call: fragment(call.xid + page))) as server:
+        assert operations.run("list", server) == (kv.KV_OK, "")
+
+
+def test_last_of_the_most_members_is_tried(operations: Operations) -> None:
+    """With the most configured servers, too. Each member but the last fails at once."""
+    failure = encode_reply("GET", error(kv.KV_NO_QUORUM, "cut off"))
+    leaderless = encode_reply("STATUS", status_fields() | {"leader": kv.kv_node(0, "")})
+    cut_off = after_status(lambda call: fragment(call.xid + failure), leaderless)
+    with ExitStack() as stack:
+        members = [stack.enter_context(answering(cut_off)) for _ in range(kv.KV_NODES_MAX - 1)]
+        healthy = after_status(lambda call: fragment(call.xid + VALUE))
+        members.append(stack.enter_context(answering(healthy)))
+        status = encode_reply("STATUS", status_fields(members_at(*members)))
+        first = stack.enter_context(answering(after_status(cut_off, status)))
+        assert operations.run("get", ",".join([first] * kv.KV_NODES_MAX)) == (kv.KV_OK, "")
+
+
+def test_too_many_members(operations: Operations) -> None:
+    member = struct.pack(">QI4sII", 1, 3, b"a:1", 1, 1)
+    members = (kv.kv_member(kv.kv_node(1, "a:1"), voter=True, reachable=True),)
+    status = encode_reply("STATUS", status_fields(members))
+    for count, code in (kv.KV_NODES_MAX, kv.KV_OK), (kv.KV_NODES_MAX + 1, KV_BAD_REPLY):
+        longer = status.replace((1).to_bytes(4) + member, count.to_bytes(4) + member * count)
+        with answering(after_status(lambda call: fragment(call.xid + VALUE), longer)) as server:
+            assert operations.run("get", server)[0] == code
+
+
+def test_plain_text_after_starttls_is_rejected(operations: Operations, library: CLibrary) -> None:
+    """Otherwise, the library would take it for the first encrypted reply."""
+    if not library.has_tls:
+        pytest.skip("needs OpenSSL's headers")
+    offer = struct.pack(">4I8sI", 1, 0, 0, 8, b"STARTTLS", 0)
+
+    def inject(call: Call) -> bytes:
+        next_xid = (int.from_bytes(call.xid) + 2).to_bytes(4)
+        return fragment(call.xid + offer) + fragment(next_xid + ACCEPTED)
+
+    with answering(inject) as server:
+        code, text = operations.run("get", server, KVCTL_TLS_CA=authority().file)
+    assert code == KV_BAD_REPLY
+    assert "malformed" in text
