@@ -29,10 +29,11 @@ $(BUILD)/$(SHARED): $(OBJECTS)
 	$(CC) $(CFLAGS) $(LDFLAGS) -shared -Wl,-soname,$(SONAME) $^ $(LIBS) -o $@
 
 # The archive holds one object with local symbols, so that a program can have its own codecs for kv.x.
+# The linker must not merge its section groups with those of the program, since their symbols are local.
 # The file `libs` tells a build without pkg-config what else to link.
 $(BUILD)/libsunrpc-kv.a: $(OBJECTS)
 	$(CC) $(filter -m% --target=%,$(CFLAGS)) -r -nostdlib $^ -o $(BUILD)/sunrpc-kv.o
-	$(OBJCOPY) --localize-hidden $(BUILD)/sunrpc-kv.o
+	$(OBJCOPY) --localize-hidden --remove-section=.group $(BUILD)/sunrpc-kv.o
 	$(AR) rcs $@ $(BUILD)/sunrpc-kv.o
 	@echo '$(LIBS)' > $(BUILD)/libs
 

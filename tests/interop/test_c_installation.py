@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -25,7 +26,11 @@ MAJOR, MINOR, PATCH = map(int, re.findall(r"\d+", THIS_VERSION)[:3])
 VERSION, NUMBER = f"{MAJOR}.{MINOR}.{PATCH}", MAJOR * 10000 + MINOR * 100 + PATCH
 GREETING = f"hello {NUMBER} {NUMBER}\n"
 WARNINGS = "-Wall -Wextra -Werror"
-MAKE = f"make -s -j2 -C source/c CFLAGS='-O2 {WARNINGS}'"
+THUNKS = "-mfunction-return=thunk" * (platform.machine() == "x86_64")
+"""Makes gcc emit helpers that the linker merges across files, as it always does for 32-bit x86."""
+
+MAKE = "make -s -j2 -C source/c"
+GCC = f"CC=gcc CFLAGS='-O2 {WARNINGS} {THUNKS}'"
 
 SHARED = "$(pkg-config --cflags --libs sunrpc-kv)"
 STATIC = "$(pkg-config --static --cflags --libs sunrpc-kv)"
@@ -76,7 +81,7 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Host]:
     with Kvd(directory / "node") as node:
         host = Host(directory, node.server)
         host.run("mkdir source; tar -xf checkout/dist/*.tar.gz --strip-components=1 -C source")
-        host.run(f"rm -r checkout; {MAKE} CC=gcc install PREFIX=$PWD/prefix")
+        host.run(f"rm -r checkout; {MAKE} {GCC} install PREFIX=$PWD/prefix")
         yield host
 
 
@@ -92,7 +97,7 @@ def test_static_program(host: Host) -> None:
 
 def test_program_may_have_its_own_codecs(host: Host) -> None:
     host.run("cp source/interfaces/kv.x .; rpcgen -h -o kv.h kv.x; rpcgen -c -o kv_xdr.c kv.x")
-    assert host.run(f"cc app.c kv_xdr.c {ARCHIVE} -o codecs; ./codecs") == GREETING
+    assert host.run(f"cc {THUNKS} app.c kv_xdr.c {ARCHIVE} -o codecs; ./codecs") == GREETING
     assert "libsunrpc-kv" not in host.run("readelf -d codecs")
 
 
@@ -131,7 +136,7 @@ def test_headers_are_standard(host: Host, language: str) -> None:
 
 
 def test_staged_installation_and_its_removal(host: Host) -> None:
-    options = "CC=gcc PREFIX=/usr DESTDIR=$PWD/stage"
+    options = f"{GCC} PREFIX=/usr DESTDIR=$PWD/stage"
     host.run(f"umask 077; {MAKE} install {options}")
     endings = ("a", "so", f"so.{MAJOR}", f"so.{VERSION}")
     assert host.files("stage/usr") == {
@@ -148,7 +153,7 @@ def test_staged_installation_and_its_removal(host: Host) -> None:
 def test_clang_builds_it_without_openssl(host: Host) -> None:
     host.run("mkdir -p broken/openssl; echo '#error' > broken/openssl/ssl.h")
     options = f"CC={require_clang()} TLS=0 CPPFLAGS=-I$PWD/broken BUILD=plain PREFIX=$PWD/plain"
-    host.run(f"{MAKE} install {options}")
+    host.run(f"{MAKE} install {options} CFLAGS='-O2 {WARNINGS}'")
     flags = host.run(f"PKG_CONFIG_PATH=$PWD/plain/lib/pkgconfig; echo {STATIC}").strip()
     assert not re.search(r"lib(ssl|crypto)", host.run("readelf -d plain/lib/libsunrpc-kv.so"))
     assert "-lssl" not in flags
