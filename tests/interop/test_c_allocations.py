@@ -1,4 +1,4 @@
-"""The C library while each of its allocations fails in turn. c/operation_driver.c has the checks."""
+"""The C library while each allocation fails in turn. c/operation_driver.c has the checks."""
 
 from __future__ import annotations
 

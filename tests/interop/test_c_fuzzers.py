@@ -1,9 +1,8 @@
-"""libFuzzer against the C library, with replies and with a segment. See c/*_fuzzer.c for the checks.
+"""libFuzzer against the C library, with replies and with a segment. c/*_fuzzer.c has the checks.
 
-A run has a fixed seed and a fixed length. `make soak` sets SUNRPC_KV_SOAK to its number of rounds,
-each of which adds 1,000 inputs, and then uses a new seed. To see a failure again, run the command in
-its message
-with the input that libFuzzer has saved.
+A run has a fixed seed and a fixed length. `make soak` uses a new seed, and sets SUNRPC_KV_SOAK to
+its number of rounds, each of which adds 1,000 inputs. To see a failure again, run the command in
+its message with the input that libFuzzer has saved.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The C library at the limits that it sets on replies, which a fuzzer's short inputs don't reach."""
+"""The C library at its limits for replies, which a fuzzer's short inputs don't reach."""
 
 from __future__ import annotations
 

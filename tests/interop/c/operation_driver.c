@@ -18,20 +18,21 @@
 
 static long allocations_left = -1; /* before one fails; negative while none does */
 static bool is_lasting;            /* all later ones fail, too */
-static bool has_failed;
+static bool has_failed, has_mmap_failed;
 
-static bool must_fail(void)
+static bool must_fail(const char *function)
 {
     if (allocations_left < 0 || allocations_left-- > 0)
         return false;
     allocations_left = is_lasting ? 0 : -1;
+    has_mmap_failed |= strcmp(function, "mmap") == 0;
     errno = ENOMEM;
     return has_failed = true;
 }
 
 #define WRAP(type, name, failure, parameters, arguments)                               \
     type __real_##name parameters;                                                     \
-    type __wrap_##name parameters { return must_fail() ? failure : __real_##name arguments; }
+    type __wrap_##name parameters { return must_fail(#name) ? failure : __real_##name arguments; }
 WRAP(void *, malloc, NULL, (size_t size), (size))
 WRAP(void *, calloc, NULL, (size_t count, size_t size), (count, size))
 WRAP(void *, realloc, NULL, (void *block, size_t size), (block, size))
@@ -121,6 +122,8 @@ static int fail_each_allocation(const struct operation *operation, bool is_cold)
     kv_store *store = NULL;
     if (!is_cold)
         run_with_failure(operation, &store, -1);
+    while (!is_cold && options.max_age_ms != 0 && *kv_store_miss_reason(store) != '\0')
+        CHECK(run_operation(operation, store) == KV_OK);
     for (int round = 0; round < 2; round++) {
         is_lasting = round == 1;
         has_failed = true;
@@ -133,6 +136,7 @@ static int fail_each_allocation(const struct operation *operation, bool is_cold)
         }
     }
     kv_store_close(store);
+    CHECK(has_mmap_failed || !is_cold || options.max_age_ms == 0); /* or the node has no segment */
     return count;
 }
 
