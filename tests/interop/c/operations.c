@@ -134,6 +134,8 @@ static int renew(kv_store *store)
     return kv_store_register(store, KEY, KV_STRING("new"), TTL_MS, &(uint64_t) {LEASE});
 }
 
+static int unregister(kv_store *store) { return kv_store_unregister(store, LEASE); }
+
 static int register_first(kv_store *store)
 {
     return kv_store_register(store, KEY, VALUE, TTL_MS, &(uint64_t) {0});
@@ -211,6 +213,7 @@ const struct operation OPERATIONS[] = {
     CHANGE(register_first, NULL),
     CHANGE(renew, register_key),
     {"renew_lost", renew, lose_registration, KV_OK, true},
+    CHANGE(unregister, register_key),
     READ(call_status, NULL),
     READ(call_get, put_key),
     CHANGE(call_put, put_key),
