@@ -168,8 +168,8 @@ int kv_store_put_ttl(kv_store *store, const void *key, size_t key_size, const vo
  * Compare and swap: do as kv_store_put_ttl if the key's revision is `if_revision`, or else return
  * KV_CONFLICT. With an `if_revision` of 0, the key must not exist.
  */
-int kv_store_put_if(kv_store *store, const void *key, size_t key_size, const void *value,
-                    size_t value_size, uint64_t if_revision, uint64_t ttl_ms, uint64_t *revision);
+int kv_store_put_if(kv_store *store, const void *key, size_t key_size, uint64_t if_revision,
+                    const void *value, size_t value_size, uint64_t ttl_ms, uint64_t *revision);
 
 /* Delete a key, or return KV_NOT_FOUND if it does not exist. */
 int kv_store_delete(kv_store *store, const void *key, size_t key_size);

@@ -284,8 +284,8 @@ static bool log_in(struct connection *connection)
     void *block = NULL;
     if (exchange(connection, &call, connection->security, &block)) {
         const kv_compact_result *result = &((any_reply *) block)->result;
-        if (result->code != KV_OK) /* callers would take KV_NOT_FOUND for the answer to their call */
-            connection_fail(connection, result->code > KV_NOT_FOUND ? result->code : KV_BAD_REPLY, "%s",
+        if (result->code != KV_OK) /* any other code would pass for the answer to the caller's call */
+            connection_fail(connection, result->code == KV_DENIED ? KV_DENIED : KV_UNAVAILABLE, "%s",
                             result->kv_compact_result_u.error.message);
     }
     free(block);
@@ -311,7 +311,8 @@ int connection_open(struct connection *connection, struct address *address)
     /* Parent and child would read each other's replies. And an idle socket becomes readable when the
        node closes it: noticing that before we send leaves no doubt about the call's outcome. */
     if (connection->address == address && connection->process == process_identity() &&
-        connection->input_start == connection->input_end && wait_for(connection->fd, POLLIN, 0) == ETIMEDOUT)
+        connection->input_start == connection->input_end &&
+        wait_for(connection->fd, POLLIN, 0) == ETIMEDOUT)
         return KV_OK;
     socket_close(connection);
     connection->address = address;

@@ -333,8 +333,8 @@ int kv_store_put_ttl(kv_store *store, const void *key, size_t key_size, const vo
     return any_put(store, key, key_size, value, value_size, NULL, ttl_ms, revision);
 }
 
-int kv_store_put_if(kv_store *store, const void *key, size_t key_size, const void *value,
-                    size_t value_size, uint64_t if_revision, uint64_t ttl_ms, uint64_t *revision)
+int kv_store_put_if(kv_store *store, const void *key, size_t key_size, uint64_t if_revision,
+                    const void *value, size_t value_size, uint64_t ttl_ms, uint64_t *revision)
 {
     return any_put(store, key, key_size, value, value_size, &if_revision, ttl_ms, revision);
 }

@@ -123,8 +123,8 @@ static int watch_until_signal(kv_store *store) { return watch_from(store, key_re
     }
 WRITE(put, kv_store_put, KEY, VALUE)
 WRITE(put_ttl, kv_store_put_ttl, KEY, VALUE, TTL_MS)
-WRITE(put_if, kv_store_put_if, KEY, VALUE, key_revision, 0)
-WRITE(put_if_absent, kv_store_put_if, KEY, VALUE, 0, TTL_MS)
+WRITE(put_if, kv_store_put_if, KEY, key_revision, VALUE, 0)
+WRITE(put_if_absent, kv_store_put_if, KEY, 0, VALUE, TTL_MS)
 
 static int delete_key(kv_store *store) { return kv_store_delete(store, KEY); }
 static int delete_if(kv_store *store) { return kv_store_delete_if(store, KEY, key_revision); }
