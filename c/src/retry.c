@@ -77,7 +77,9 @@ static void set_limits(kv_store *store, struct request *request, const struct pl
     struct limits *limits = &store->connection.limits;
     int64_t time = now(), remaining = store->deadline - MAX(time, request->poll_end);
     int64_t share = MIN(remaining / 2, plan->round_time);
-    bool has_others = cluster->node_count > 1 || cluster->nodes[0].peer_count > 1;
+    const struct address *first = cluster->nodes; /* until it is looked up, it may stand for several */
+    bool has_others = cluster->node_count > 1 || first->peer_count > 1 ||
+                      (first->peer.sin6_family == AF_UNSPEC && !address_is_local(first));
     if (!has_others && request->poll_end == 0)
         share = remaining / 4 * 3;
     if (request->is_write && request->arguments.header.session == 0) /* it will get no other */
