@@ -260,7 +260,8 @@ static bool set_credential(struct connection *connection)
         return fail_with(connection, KV_NO_MEMORY);
     count = count > 0 ? getgroups(count, groups) : 0;
     gethostname(host, sizeof host - 1);
-    struct authunix_parms body = {0, host, geteuid(), getegid(), MIN(MAX(count, 0), NGRPS), groups};
+    /* The stamp is CR LF CR LF. An HTTP server takes that for the end of a request, and so replies. */
+    struct authunix_parms body = {0x0D0A0D0A, host, geteuid(), getegid(), MIN(MAX(count, 0), NGRPS), groups};
     XDR stream;
     xdrmem_create(&stream, connection->credential_body, MAX_AUTH_BYTES, XDR_ENCODE);
     xdr_authunix_parms(&stream, &body);
