@@ -1,116 +1,70 @@
-"""The C library in examples/c/kv_store.h, under AddressSanitizer if this machine has it."""
+"""What only the C library must do, under the sanitizers if this machine has them.
+
+The rules that it shares with the other clients are in tests/kvstore/contract/clients.
+"""
 
 from __future__ import annotations
 
 import errno
 import re
-import shutil
 import signal
 import socket
 import struct
-import subprocess
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple
 
 import pytest
+from msgspec.structs import replace
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.errors import NoSpaceError
 from tests.docs.pages import TIMEOUT, run
-from tests.interop.c_programs import HEADERS, SOURCES, STRICT_WARNINGS, copy_examples
-from tests.kvstore.cli.scripted_server import commit, error, serving
-from tests.kvstore.cluster import Cluster, Kvd
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdNodes
-from tests.kvstore.interrupting_relay import InterruptingRelay
-from tests.support.environment.host_names import HOSTS, NAME
+from tests.interop.c_library import LIBRARY, CLibrary, build_library
+from tests.interop.c_store import KV_BAD_REPLY, KV_CONFLICT, CStore, Result, build_driver, connect
+from tests.kvstore.cli.scripted_server import HEADER, item, range_result, serving, status_fields
+from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.cluster import within
+from tests.kvstore.contract.clients.proxy import Proxy
 from tests.support.environment.ports import free_ports
 
-# With a position-independent program, older sanitizers crash at random on newer kernels.
-SANITIZERS = ("-no-pie", "-fsanitize=address,undefined", "-fno-sanitize-recover=all")
-
-PUT = kv.KV_V1.KV_PUT.number
-STORED = {"commit": commit(1), "previous": None}
-NO_EVENTS = {"events": (), "next": kv.kv_watch_position(revision=8, offset=0)}
-LATE = error(kv.KV_DEADLINE, "late", executed=kv.KV_EXECUTED_UNKNOWN)
-EVICTED = error(kv.KV_SESSION_UNKNOWN, "evicted", executed=kv.KV_EXECUTED_NO)
-NO_RECEIPT = error(
-    kv.KV_UNSUPPORTED, "full", reason=kv.KV_REASON_NO_RECEIPT, executed=kv.KV_EXECUTED_NO
-)
-
-
-class Result(NamedTuple):
-    output: str = ""
-    code: int = kv.KV_OK
-    may_have_happened: bool = False
-    error: str = ""
-
-
-class Client:
-    """One `kv_store`, in a process of c/store_driver.c."""
-
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        self.process = process
-
-    def send(self, command: str, first: bytes | int = b"", second: bytes | int = b"") -> None:
-        words = (word.hex() if isinstance(word, bytes) else word for word in (first, second))
-        print(command, *words, file=self.process.stdin, flush=True)
-
-    def read_line(self) -> str:
-        assert self.process.stdout is not None
-        assert self.process.stderr is not None
-        line: str = self.process.stdout.readline()
-        assert line, (self.process.stderr.read(), self.process.wait())
-        return line.removesuffix("\n")
-
-    def receive(self) -> Result:
-        output, code, may_have_happened, text = self.read_line().split("\t")
-        return Result(output, int(code), may_have_happened == "1", text)
-
-    def call(self, command: str, first: bytes | int = b"", second: bytes | int = b"") -> Result:
-        self.send(command, first, second)
-        return self.receive()
-
-
-@contextmanager
-def connect(driver: Path, servers: object, retry_seconds: int = 60) -> Iterator[Client]:
-    """Start a client. In the end, it must have printed nothing of its own, and leaked nothing."""
-    words, pipe = (driver, str(servers), str(retry_seconds)), subprocess.PIPE
-    with subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
-        try:
-            yield Client(process)
-            assert (*process.communicate(timeout=TIMEOUT), process.returncode) == ("", "", 0)
-        finally:
-            process.kill()
+HOUR_MS = 3_600_000
 
 
 @pytest.fixture(scope="module")
-def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return copy_examples(tmp_path_factory.mktemp("library"))
+def library(tmp_path_factory: pytest.TempPathFactory) -> CLibrary:
+    return build_library(tmp_path_factory)
 
 
 @pytest.fixture(scope="module")
-def has_sanitizer(directory: Path) -> bool:
-    probe = directory.parent / "probe"
-    build = run("gcc", *SANITIZERS, "-xc", "-", "-o", probe, input="int main(void) {}")
-    return build.returncode == 0 and subprocess.run(probe, check=False).returncode == 0
+def driver(library: CLibrary) -> Path:
+    return build_driver(library)
 
 
-@pytest.fixture(scope="module")
-def driver(directory: Path, *, has_sanitizer: bool) -> Path:
-    """Build the driver. It waits a minute for a reply, so that a busy machine causes no retries."""
-    shutil.copy(SOURCES / "store_driver.c", directory)
-    source = directory / "kv_store.c"
-    before, after = source.read_text().split("MARGIN_MS = 1000,")
-    source.write_text(f"{before}MARGIN_MS = 60000,{after}")
-    flags = " ".join(("-g", *STRICT_WARNINGS, *(SANITIZERS if has_sanitizer else ())))
-    resolver = f"LDFLAGS=-Wl,--wrap=getaddrinfo '{SOURCES}/several_addresses.c'"
-    build = run("make", "-C", directory, "store_driver", f"CFLAGS={flags}", resolver)
-    assert (build.returncode, build.stderr) == (0, ""), build.stderr
-    return directory / "store_driver"
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(driver: Path, cluster: Cluster) -> Iterator[CStore]:
+    with connect(driver, cluster.servers) as client:
+        yield client
+
+
+@pytest.fixture
+def witness(cluster: Cluster) -> Iterator[kvstore.Store]:
+    with kvstore.connect(cluster.servers, timeout=TIMEOUT) as store:
+        yield store
+
+
+@pytest.fixture
+def proxy(cluster: Cluster) -> Iterator[Proxy]:
+    """Yield a proxy in front of the first node."""
+    proxy = Proxy(f"127.0.0.1:{free_ports(1)[0]}", cluster.nodes[0].address, {})
+    yield proxy
+    proxy.stop()
 
 
 @contextmanager
@@ -123,143 +77,130 @@ def listening(path: Path) -> Iterator[socket.socket]:
 # ---------------------------------------------------------------------- calls
 
 
-def test_name_leads_to_its_other_addresses(driver: Path) -> None:
-    """The first node has no result, nothing listens at the second address, and the third works."""
-    (port,) = free_ports(1)
-    with (
-        serving({"PUT": [LATE, STORED]}, at=f"{HOSTS[0]}:{port}") as (_, first),
-        serving({"PUT": [STORED, STORED, LATE]}, at=f"{HOSTS[2]}:{port}") as (_, third),
-        connect(driver, f"{NAME}:{port}") as client,
-    ):
-        for _ in range(3):
-            assert client.call("put", b"k", b"v").code == kv.KV_OK
-    assert [put.header.sequence for put in first.calls["PUT"]] == [1, 3]
-    assert [put.header.sequence for put in third.calls["PUT"]] == [1, 2, 3]
-    assert not third.calls["SESSION_OPEN"]
+def test_read_has_the_revision(client: CStore, cluster: Cluster) -> None:
+    revision = int(client.call("put", b"\0k", b"a\0b").output)
+    assert client.call("read", b"\0k").items == [(b"\0k", b"a\0b", revision)]
+    assert client.call("delete", b"\0k") == Result()
+    missing = Result(code=kv.KV_NOT_FOUND, error=f"{cluster.nodes[0].address}: key not found")
+    assert client.call("read", b"\0k") == client.call("get", b"\0k") == missing
 
 
-@pytest.mark.needs("::1")
-def test_name_stays_with_preferred_family(driver: Path) -> None:
-    """A policy may deny the node's other family."""
-    (port,) = free_ports(1)
-    with (
-        serving({"PUT": [LATE, STORED]}, at=f"{HOSTS[0]}:{port}"),
-        serving({"PUT": error(kv.KV_DENIED, "denied")}, at=f"[::1]:{port}"),
-        connect(driver, f"{NAME}:{port}") as client,
-    ):
-        assert client.call("put", b"k", b"v").code == kv.KV_OK
+def test_watch_without_flags_is_for_one_key(client: CStore) -> None:
+    client.call("watch-after", int(client.call("put", b"k", b"0").output))
+    client.call("put", b"k2", b"1")
+    revision = int(client.call("put", b"k", b"2").output)
+    assert client.call("watch", b"k", 0, HOUR_MS).items == [(b"k", b"2", revision)]
 
 
-def test_binary_keys_and_values(driver: Path, tmp_path: Path) -> None:
-    key, largest = b"\0k\xff", bytes(range(256)) * (kv.KV_VALUE_MAX // 256)
-    with Kvd(tmp_path) as node, connect(driver, node.server) as client:
-        for revision, value in enumerate((b"", b"a\0b", largest), 2):
-            assert client.call("put", key, value) == Result(str(revision))
-            assert client.call("get", key) == Result(value.hex())
-        assert client.call("put", key, largest + b"x")[:3] == ("0", kv.KV_TOO_LARGE, False)
-        assert client.call("put", b"", b"v")[:3] == ("0", kv.KV_INVALID, False)
-        assert client.call("delete", key) == Result()
-        missing = Result(code=kv.KV_NOT_FOUND, error=f"{node.server}: key not found")
-        assert client.call("get", key) == client.call("delete", key) == missing
+def test_registration_follows_its_value_and_reports_a_conflict(client: CStore) -> None:
+    for value in (b"starting", b"ready"):
+        assert client.call("register", b"k", value, HOUR_MS) == Result()
+        assert client.call("get", b"k").output == value.hex()
+    client.call("put", b"k", b"other")
+    assert client.call("register", b"k", b"ready", HOUR_MS).code == KV_CONFLICT
 
 
-def test_other_procedures(driver: Path, tmp_path: Path) -> None:
-    with Kvd(tmp_path) as node, connect(driver, f"{tmp_path}/dead,{node.server}") as client:
-        client.call("put", b"k", b"v")
-        assert client.call("txn", b"k") == Result()
-        assert client.call("watch", 2) == Result("2")  # the put, and the transaction's delete
-        assert client.call("watch", 2, 1).code == kv.KV_WRONG_CLUSTER
-        node.ctl("compact", "3")
-        assert client.call("watch", 2)[:3] == ("3", kv.KV_COMPACTED, False)
+def test_other_procedures(client: CStore, witness: kvstore.Store) -> None:
+    revision = int(client.call("put", b"k", b"v").output)
+    assert client.call("txn", b"k") == Result("reply")
+    assert client.call("poll", revision) == Result("2")  # the put, and the transaction's delete
+    assert client.call("poll", 0) == Result("0")  # returns at once, with a position
+    witness.compact(revision + 1)
+    assert client.call("poll", revision)[:3] == (str(revision + 1), kv.KV_COMPACTED, False)
 
 
-def test_only_transaction_that_writes_is_a_write(driver: Path) -> None:
-    denied = error(kv.KV_DENIED, "no", executed=kv.KV_EXECUTED_NO)
-    with serving({"TXN": [LATE, denied] * 2}) as (server, node), connect(driver, server) as client:
-        assert client.call("txn", b"k")[:3] == (str(kv.KV_EXECUTED_UNKNOWN), kv.KV_DENIED, True)
-        assert client.call("txn")[:3] == (str(kv.KV_EXECUTED_NO), kv.KV_DENIED, False)
-    assert [call.header.sequence for call in node.calls["TXN"]] == [1, 1, 0, 0]
+@pytest.mark.parametrize("is_write", [False, True])
+def test_only_transaction_that_writes_is_a_write(
+    driver: Path, cluster: Cluster, proxy: Proxy, *, is_write: bool
+) -> None:
+    def deny_all() -> None:
+        for node in cluster.nodes:
+            node.faults.append("denied")
+
+    proxy.intercept("KV_TXN", deny_all, lose="reply")
+    with connect(driver, proxy.address) as client:
+        assert client.call("txn", b"k" * is_write)[:3] == ("reply", kv.KV_DENIED, is_write)
+    assert [header.sequence for header in cluster.headers("KV_TXN")] == [is_write] * 2
+
+
+def test_option_names_the_only_acceptable_cluster(driver: Path, cluster: Cluster) -> None:
+    for cluster_id, code in ((7, kv.KV_OK), (8, kv.KV_WRONG_CLUSTER)):
+        with connect(driver, cluster.servers, cluster_id=cluster_id) as client:
+            assert client.call("put", b"k")[1:3] == (code, False)
+
+
+# ---------------------------------------------------------------------- mistakes
+
+
+def test_bad_arguments_leave_the_store_usable(client: CStore) -> None:
+    assert client.call("misuse").output == ""
+    assert client.call("list", b"") == Result()
+
+
+def test_null_store_fails_with_the_reason(driver: Path) -> None:
+    with connect(driver, "a b") as client:
+        assert client.call("misuse").output == ""
+        for command in ("get", "read", "list", "watch", "put", "delete", "register", "txn"):
+            result = client.call(command, b"k", 0, 1000)
+            assert result[1:3] == (kv.KV_INVALID, False)
+            assert result.error.startswith('"a b" is not an address; write HOST:PORT')
+
+
+def open_error(driver: Path, servers: str | None, **settings: str) -> str:
+    """Return why `kv_store_open` fails, or "". Settings in upper case are variables."""
+    variables = {name: value for name, value in settings.items() if name.isupper()}
+    options = {name: value for name, value in settings.items() if name.islower()}
+    with connect(driver, servers, variables, timeout_ms=0, **options) as client:
+        result = client.call("errno")
+    assert int(result.output) == (errno.EINVAL if result.error else 0)
+    return result.error
 
 
 @pytest.mark.parametrize(
     "servers", ["", ",", "h:0", "h:65536", "h:1x", "a b", "[::1", "h" * 300, "/" * 108, "h," * 65]
 )
 def test_invalid_servers(driver: Path, servers: str) -> None:
-    assert run(driver, servers, "0", input="").returncode == errno.EINVAL
+    assert open_error(driver, servers)
 
 
 def test_valid_servers(driver: Path) -> None:
     servers = "h, h:65535,[::1],[::1]:1,tcp://h:1,unix:///s," + "/" * 107 + ",h" * 57 + ","
-    assert run(driver, servers, "0", input="").returncode == 0
-
-
-# ---------------------------------------------------------------------- failures
-
-
-def test_store_works_again_after_an_outage(driver: Path, tmp_path: Path) -> None:
-    path = tmp_path / "socket"
-    node = Kvd(tmp_path / "data", "--listen=localhost", f"--listen=unix://{path}")
-    with connect(driver, path, retry_seconds=0) as client:
-        problem = f"{path}: cannot connect: No such file or directory"
-        assert client.call("put", b"k") == Result("0", kv.KV_UNAVAILABLE, error=problem)
-        with node:
-            assert any(client.call("put", b"k").code == kv.KV_OK for _ in range(20))
-            node.kill()
-        # The node closed the connection while it was idle, so this put was never sent.
-        assert client.call("put", b"k")[1:3] == (kv.KV_UNAVAILABLE, False)
-
-
-def test_lost_reply_means_that_write_may_have_happened(driver: Path) -> None:
-    with (
-        serving({"PUT": STORED}) as (server, _),
-        InterruptingRelay(int(server.rpartition(":")[2]), kv.KV_V1.program) as relay,
-        connect(driver, f"127.0.0.1:{relay.port}", retry_seconds=0) as client,
-    ):
-        relay.interrupt_call(PUT, is_executed=True)
-        assert client.call("put", b"k")[1:3] == (kv.KV_UNAVAILABLE, True)
-        assert client.call("put", b"k") == Result("7")
-
-
-def test_error_of_node_outranks_dead_node(driver: Path, tmp_path: Path) -> None:
-    with (
-        serving({"GET": error(kv.KV_NO_QUORUM, "no leader")}) as (server, _),
-        connect(driver, f"{server},{tmp_path}/a,{tmp_path}/b", retry_seconds=1) as client,
-    ):
-        assert client.call("get", b"k").error == f"{server}: no leader"
+    assert open_error(driver, servers) == ""
 
 
 @pytest.mark.parametrize(
-    ("replies", "sessions", "code", "may_have_happened"),
+    ("name", "value", "problem"),
     [
-        ([LATE, STORED], [1, 1], kv.KV_OK, False),
-        ([EVICTED, STORED], [1, 2], kv.KV_OK, False),
-        ([LATE, EVICTED, STORED], [1, 1], kv.KV_SESSION_UNKNOWN, True),
-        ([NO_RECEIPT, STORED], [1, 0], kv.KV_OK, False),
-        ([NO_RECEIPT, LATE, STORED], [1, 0], kv.KV_UNAVAILABLE, True),
-        ([LATE, NO_RECEIPT, STORED], [1, 1], kv.KV_UNSUPPORTED, True),
+        ("KVCTL_SERVER", "h:0", "is not an address"),
+        ("KVCTL_TIMEOUT", "1.2.3", "KVCTL_TIMEOUT=1.2.3: write a time"),
+        ("KVCTL_TLS", "maybe", "KVCTL_TLS=maybe: use true or false"),
+        ("KVCTL_AUTH", "kerberos", "has no Kerberos"),
+        ("KVCTL_USER", "app", "needs a user and a password"),
+        ("KVCTL_NAMESPACE", "n" * 256, "name_space is too long"),
+        ("password", "secret", "needs a user and a password"),
+        ("tls_ca", "/missing", "TLS"),
     ],
+    ids=lambda text: text[:20],
 )
-def test_write_leaves_its_session_only_if_it_had_no_effect(
-    driver: Path, replies: list[Any], sessions: list[int], code: int, *, may_have_happened: bool
-) -> None:
-    opened = [{"session": session, "session_opened": 1} for session in (1, 2)]
-    with (
-        serving({"PUT": replies, "SESSION_OPEN": opened}) as (server, node),
-        connect(driver, server) as client,
-    ):
-        assert client.call("put", b"k")[1:3] == (code, may_have_happened)
-    numbers = [(call.header.session, call.header.sequence) for call in node.calls["PUT"]]
-    assert numbers == [(session, min(session, 1)) for session in sessions]
+def test_invalid_settings(driver: Path, name: str, value: str, problem: str) -> None:
+    assert problem in open_error(driver, None, **{name: value})
+
+
+def test_variables_apply_only_without_servers(driver: Path) -> None:
+    assert open_error(driver, "h:1", KVCTL_TIMEOUT="bad", KVCTL_USER="app") == ""
+
+
+# ---------------------------------------------------------------------- malformed replies
 
 
 @pytest.mark.parametrize(
     ("words", "code", "problem"),
     [
-        ((1, 0, 0, 0, 1), kv.KV_UNAVAILABLE, "not a node of the store"),
-        ((1, 0, 0, 0, 3), kv.KV_UNSUPPORTED, "Procedure unavailable"),
-        ((1, 1, 1, 1), kv.KV_DENIED, "Authentication error"),
-        ((1, 0, 0, 0, 0, *[0] * 13, 1, 0, 0, 2**31), kv.KV_UNAVAILABLE, "Can't decode"),
-        ((1, 0, 0, 2**31), kv.KV_UNAVAILABLE, "Can't decode"),
+        ((1, 0, 0, 0, 1), KV_BAD_REPLY, "not a node of the store"),
+        ((1, 0, 0, 0, 3), kv.KV_UNSUPPORTED, "does not know this call"),
+        ((1, 1, 1, 1), kv.KV_DENIED, "credential"),
+        ((1, 0, 0, 0, 0, *[0] * 13, 1, 0, 0, 2**31), KV_BAD_REPLY, "malformed"),
+        ((1, 0, 0, 2**31), KV_BAD_REPLY, "malformed"),
     ],
     ids=["other program", "other procedure", "credential", "huge extension", "huge verifier"],
 )
@@ -267,55 +208,39 @@ def test_unusable_reply(
     driver: Path, tmp_path: Path, words: tuple[int, ...], code: int, problem: str
 ) -> None:
     path, body = tmp_path / "socket", struct.pack(f">{len(words)}I", *words)
-    with listening(path) as listener, connect(driver, path, retry_seconds=0) as client:
-        client.send("get", b"k")
-        with listener.accept()[0] as connection:
-            xid = connection.recv(1000)[4:8]
-            connection.sendall(struct.pack(">I", 2**31 + 4 + len(body)) + xid + body)
-            result = client.receive()
-    assert result.code == code
-    assert problem in result.error
+    with listening(path) as listener, connect(driver, path) as client:
+        for _ in range(2):  # the store stays usable
+            client.send("get", b"k")
+            with listener.accept()[0] as connection:
+                xid = connection.recv(1000)[4:8]
+                connection.sendall(struct.pack(">I", 2**31 + 4 + len(body)) + xid + body)
+                result = client.receive()
+            assert result.code == code
+            assert problem in result.error
 
 
-@pytest.mark.slow
-def test_delete_works_on_full_etcd(driver: Path, tmp_path: Path) -> None:
+def events(revision: int, offset: int, *kinds: int) -> dict[str, object]:
+    changes = tuple(kv.kv_event(kind=kind, item=item(b"k"), previous=None) for kind in kinds)
+    return {"events": changes, "next": kv.kv_watch_position(revision=revision, offset=offset)}
+
+
+@pytest.mark.parametrize(
+    ("command", "script"),
+    [
+        ("list", {"RANGE": replace(range_result(item(b"k")), more=True)}),
+        ("watch", {"WATCH": events(5, 1, kv.KV_EVENT_PUT)}),
+        ("watch", {"WATCH": events(4, 0)}),
+        ("watch", {"WATCH": events(6, 0, 99)}),
+    ],
+    ids=["endless pages", "endless revision", "watch goes back", "unknown event"],
+)
+def test_senseless_reply(driver: Path, command: str, script: dict[str, object]) -> None:
     with (
-        EtcdCluster(tmp_path, f"--quota-backend-bytes={4 << 20}") as etcd,
-        EtcdNodes(etcd, count=1) as nodes,
-        kvstore.connect(nodes.servers, timeout=TIMEOUT) as store,
-        connect(driver, nodes.servers) as client,
+        serving({"STATUS": status_fields()} | script) as (server, _),
+        connect(driver, server) as client,
     ):
-        store.put("k", "v")
-        with pytest.raises(NoSpaceError):
-            [store.put("large", bytes(1 << 20)) for _ in range(50)]
-        assert client.call("put", b"k").code == kv.KV_NO_SPACE
-        assert client.call("delete", b"k") == Result()
-        assert client.call("get", b"k").code == kv.KV_NOT_FOUND
-
-
-@pytest.mark.slow
-@pytest.mark.never_retried
-def test_each_write_counts_once_while_leaders_are_killed(
-    driver: Path, tmp_path: Path, *, has_sanitizer: bool
-) -> None:
-    if not has_sanitizer:
-        pytest.skip("needs AddressSanitizer")
-    kills, puts_each = 3, 20
-    with Cluster(tmp_path) as cluster:
-        for _ in range(kills):
-            leader = cluster.leader()
-            with (
-                InterruptingRelay(cluster.nodes[leader].port, kv.KV_V1.program) as relay,
-                connect(driver, f"127.0.0.1:{relay.port},{cluster.servers}", 120) as client,
-            ):
-                assert client.call("put", b"counter").code == kv.KV_OK
-                # The leader executes a put, and dies before its writer has the reply.
-                is_killed = relay.interrupt_call(PUT, cluster.nodes[leader].kill, is_executed=True)
-                assert client.call("concurrent", puts_each) == Result()
-            assert is_killed.wait(TIMEOUT)
-            cluster.start(leader)
-        with kvstore.connect(cluster.servers, timeout=TIMEOUT) as store:
-            assert store.get("counter").key_version == kills * (1 + 5 * puts_each)
+        client.call("watch-after", 4)
+        assert client.call(command, b"k", 0, HOUR_MS)[:2] == ("", KV_BAD_REPLY)
 
 
 # ---------------------------------------------------------------------- the host process
@@ -323,101 +248,108 @@ def test_each_write_counts_once_while_leaders_are_killed(
 
 @pytest.mark.parametrize("is_pid_reused", [False, True])
 def test_threads_and_children_lose_no_write(
-    driver: Path, tmp_path: Path, *, is_pid_reused: bool
+    client: CStore, witness: kvstore.Store, *, is_pid_reused: bool
 ) -> None:
-    with Kvd(tmp_path) as node, connect(driver, node.server) as client:
-        if is_pid_reused:
-            client.call("fix-pid")
-        client.call("put", b"counter")
-        assert client.call("concurrent", 10) == Result()
-        with kvstore.connect(node.server, timeout=TIMEOUT) as store:
-            assert store.get("counter").key_version == 1 + 5 * 10
+    if is_pid_reused:
+        client.call("fix-pid")
+    client.call("put", b"counter")
+    assert client.call("concurrent", 10) == Result()
+    assert witness.get("counter").key_version == 1 + 5 * 10
 
 
 @pytest.mark.parametrize("is_pending", [False, True])
 def test_dead_node_neither_raises_nor_swallows_sigpipe(
-    driver: Path, tmp_path: Path, *, is_pending: bool
+    driver: Path, cluster: Cluster, tmp_path: Path, *, is_pending: bool
 ) -> None:
+    """The first node can no longer receive, so sending to it fails with EPIPE."""
     path = tmp_path / "socket"
-    with listening(path) as listener, connect(driver, path, retry_seconds=0) as client:
+    with listening(path) as listener, connect(driver, f"{path},{cluster.servers}") as client:
         if is_pending:
             client.call("raise-sigpipe")
-        client.send("txn")  # which is too large for the socket's buffer
+        client.send("get", b"k")
         with listener.accept()[0] as connection:
-            connection.shutdown(socket.SHUT_RDWR)
-            assert client.receive().code == kv.KV_UNAVAILABLE
+            xid = connection.recv(1000)[4:8]
+            connection.shutdown(socket.SHUT_RD)
+            status = kv.kv_status_result_KV_OK(kv.kv_status_ok(**status_fields()))
+            reply = kv.kv_status_reply(replace(HEADER, cluster_id=7), status)
+            body = (
+                xid + struct.pack(">5I", 1, 0, 0, 0, 0) + kv.KV_V1.KV_STATUS.pack_result(reply, 0)
+            )
+            connection.sendall(struct.pack(">I", 2**31 + len(body)) + body)
+            assert client.receive().code == kv.KV_NOT_FOUND
         assert client.call("has-sigpipe").output == str(int(is_pending))
 
 
-def test_signal_handlers_run_during_a_call_that_continues(driver: Path) -> None:
-    def interrupt(_: object) -> object:
+def test_signal_handlers_run_during_a_call_that_continues(driver: Path, proxy: Proxy) -> None:
+    def interrupt() -> None:
         for _ in range(20):
             client.process.send_signal(signal.SIGUSR1)
-            assert client.read_line() == "signal"
-        is_done.set()
-        return NO_EVENTS
+            lines.append(client.read_line())
 
-    is_done = threading.Event()
-    with serving({"WATCH": interrupt}) as (server, node), connect(driver, server) as client:
-        client.send("watch", 1)
+    lines: list[str] = []
+    is_done = proxy.intercept("KV_PUT", interrupt)
+    with connect(driver, proxy.address) as client:
+        client.send("put", b"k")
         assert is_done.wait(TIMEOUT)
-        assert client.receive() == Result("0")
-    (call,) = node.calls["WATCH"]
-    assert call.header.deadline_ms > call.wait_ms
+        assert (lines, client.receive().code) == (["signal"] * 20, kv.KV_OK)
 
 
-def test_library_imports_nothing_that_affects_the_process(driver: Path) -> None:
+def test_watch_returns_early_after_a_signal_and_loses_nothing(
+    client: CStore, witness: kvstore.Store
+) -> None:
+    client.call("timer", 5)
+    assert client.call("watch", b"k", 0, HOUR_MS) == Result()
+    revision = witness.put("k", "v").revision
+    changes = within(TIMEOUT, lambda: client.call("watch", b"k", 0, HOUR_MS).items)
+    assert changes == [(b"k", b"v", revision)]
+    assert client.call("watch", b"k", 0, HOUR_MS) == Result()
+
+
+def test_frequent_signals_do_not_hide_a_hung_node(
+    driver: Path, cluster: Cluster, proxy: Proxy, witness: kvstore.Store
+) -> None:
+    with connect(driver, f"{proxy.address},{cluster.nodes[1].address}") as client:
+        client.call("watch", b"k", 0, 0)
+        client.call("timer", 5)
+        proxy.hang()
+        proxy.calls.clear()
+        revision = witness.put("k", "v").revision
+        changes = within(TIMEOUT, lambda: client.call("watch", b"k", 0, HOUR_MS).items)
+        assert changes == [(b"k", b"v", revision)]
+    assert len(proxy.received("KV_WATCH")) <= 1
+
+
+def test_library_imports_nothing_that_affects_the_process(library: CLibrary) -> None:
     """The clients of libtirpc are among those, because they take global locks and block signals."""
-    objects = [driver.parent / "build" / f"kv_{name}.o" for name in ("store", "connection")]
-    names = set(re.findall(r" U (\w+)", run("nm", *objects).stdout))
+    symbols = run("nm", library.directory / "libsunrpc-kv.a").stdout
+    names = set(re.findall(r" U (\w+)", symbols))
     assert "xdr_callmsg" in names
     pattern = (
-        r"std(out|err)|_*v?[fd]?printf.*|puts|perror|warnx?|_?exit|abort|__assert.*|.*sig.*|clnt.*"
+        r"std(out|err)|_*v?[fd]?printf.*|puts|perror|warnx?|_?exit|abort|__assert.*|clnt.*"
+        r"|(pthread_)?sig.*|raise|alarm|setitimer|pthread_create|fork|(set|put)env|setlocale|s?rand.*"
     )
-    assert {name for name in names if re.fullmatch(pattern, name)} == {"clnt_sperrno"}
+    assert {name for name in names if re.fullmatch(pattern, name)} == set()
 
 
 # ---------------------------------------------------------------------- the header
 
 
-def header_example(directory: Path) -> str:
-    """Return a program with the example of `KV_STORE_CALL`, which includes the header twice."""
-    header = (directory / "kv_store.h").read_text()
-    lines = re.findall(r"(?m)^ \* {5}(.*\n)", header.partition("Call any procedure")[2])
-    includes = '#include "kv_store.h"\n#include "kv_cache.h"\n' * 2
-    return f"""{includes}
+def test_example_of_the_call_header(library: CLibrary, cluster: Cluster, tmp_path: Path) -> None:
+    header = (LIBRARY / "include" / "kv_store_call.h").read_text()
+    example = "".join(re.findall(r"(?m)^ \* {5}(.*\n)", header))
+    program = f"""
+#include "kv_store_call.h"
+#include "kv_store_call.h"
 int main(int argc, char **argv) {{
-    kv_store *store = kv_store_open(argv[argc - 1], 60);
+    kv_store *store = kv_store_open(argv[argc - 1], &(kv_store_options) {{.timeout_ms = 60000}});
     uint64_t lease = 0;
-    {"".join(lines)}
+    {example}
     kv_store_close(store);
     return lease == 0;
 }}
 """
-
-
-@pytest.mark.slow
-def test_example_and_command_of_header(tmp_path: Path) -> None:
-    directory = copy_examples(tmp_path)
-    (directory / "myprog.c").write_text(header_example(directory))
-    shutil.copy(tmp_path / "interfaces" / "kv.x", directory)
-    (command,) = re.findall("rpcgen kv.x && .*", (directory / "kv_store.h").read_text())
-    build = run("sh", "-c", command, cwd=directory)
-    assert (build.returncode, build.stderr) == (0, "")
-    with serving({"LEASE_GRANT": {"lease": 3, "ttl_ms": 10_000}}) as (server, _):
-        assert run(directory / "a.out", server).returncode == 0
-
-
-@pytest.mark.slow
-def test_header_works_in_cxx(driver: Path, tmp_path: Path, *, has_sanitizer: bool) -> None:
-    if not shutil.which("g++"):
-        pytest.skip("needs g++")
-    directory = driver.parent
-    source = header_example(directory).replace("{.ttl_ms = 10000}", "{}")
-    flags = (f"-I{directory}", f"-I{directory}/build", f"-I{HEADERS}", *STRICT_WARNINGS)
-    objects = [directory / "build" / f"kv_{name}.o" for name in ("store", "connection", "xdr")]
-    libraries = ("-ltirpc", *(SANITIZERS if has_sanitizer else ()))
-    words = ("g++", *flags, *objects, "-xc++", "-", *libraries, "-o", tmp_path / "program")
-    assert run(*words, input=source).stderr == ""
-    wrong_type = source.replace("kv_lease_grant_reply reply", "kv_put_reply reply")
-    assert "distinct pointer types" in run(*words, input=wrong_type).stderr
+    (source := tmp_path / "example.c").write_text(program)
+    assert run(library.link("call_example", source), cluster.servers).returncode == 0
+    source.write_text(program.replace("kv_lease_grant_reply *", "kv_put_reply *"))
+    with pytest.raises(AssertionError, match="incompatible pointer type"):
+        library.link("wrong_call_example", source)

@@ -1,59 +1,213 @@
-/* store_driver SERVERS RETRY_SECONDS: runs examples/c/kv_store.c for test_c_library.py.
+/* store_driver [NAME=VALUE...]: runs the C library for c_store.py. A name is "servers", or a field of
+   kv_store_options.
 
-   Each line of input is a command with up to two words, and gets one line in reply: a result, the code,
+   Each line of input is a command with up to four words, and gets one line in reply: a result, the code,
    whether the write may have happened, and the error text. Keys and values are in hexadecimal. */
 #define _GNU_SOURCE
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <netdb.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/syscall.h>
+#include <sys/time.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "kv_store.h"
+#include "kv_store_call.h"
+
+struct word {
+    char *bytes;
+    size_t size;
+    uint64_t number;
+};
+
+#define BYTES(word) (word).bytes, (word).size
+#define IS(name) (strcmp(command, name) == 0)
 
 static kv_store *store;
 static const char *servers;
-static int puts_each;
+static kv_store_options options;
+static int open_errno, puts_each;
+static uint64_t watch_revision, lease;
 static pid_t fixed_pid;
 
-/* This replaces the C library's, so that a child can have the pid of its ancestor. */
+/* ------------------------------------------------------------------------------- the system */
+
+/* This replaces libc's, so that a child can have the pid of its ancestor. */
 pid_t getpid(void)
 {
     return fixed_pid ? fixed_pid : syscall(SYS_getpid);
 }
 
-static size_t from_hex(char *text)
+typedef int resolver(const char *, const char *, const struct addrinfo *, struct addrinfo **);
+resolver __real_getaddrinfo, __wrap_getaddrinfo;
+
+/* Resolve names as tests/kvstore/contract/clients/names.py does. */
+int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints,
+                       struct addrinfo **addresses)
 {
-    size_t size = strlen(text) / 2;
-    for (size_t i = 0; i < size; i++)
-        text[i] = strtol((char[]) {text[2 * i], text[2 * i + 1], '\0'}, NULL, 16);
-    return size;
+    if (strstr(host, ".test") == NULL)
+        return __real_getaddrinfo(host, port, hints, addresses);
+    char text[4096];
+    snprintf(text, sizeof text, "%s/%s", getenv("TEST_HOSTS"), host);
+    FILE *file = fopen(text, "r");
+    for (; fscanf(file, "%99s", text) == 1; addresses = &(*addresses)->ai_next)
+        assert(__real_getaddrinfo(text, port, hints, addresses) == 0);
+    return fclose(file);
 }
 
-static int get(char *key)
+static void on_signal(int number)
 {
-    char *value;
-    size_t size;
-    int code = kv_store_get(store, key, from_hex(key), &value, &size);
-    assert(code == KV_OK ? value[size] == '\0' : value == NULL && size == 0);
-    for (size_t i = 0; i < size; i++)
-        printf("%02hhx", value[i]);
+    assert(number == SIGALRM || write(STDOUT_FILENO, "signal\n", 7) == 7);
+}
+
+/* ------------------------------------------------------------------------------- keys */
+
+static void print_hex(const char *bytes, size_t size)
+{
+    assert(bytes[size] == '\0');
+    for (size_t i = 0; i < size; i++) {
+        putchar_unlocked("0123456789abcdef"[bytes[i] >> 4 & 15]);
+        putchar_unlocked("0123456789abcdef"[bytes[i] & 15]);
+    }
+}
+
+/* Each result begins as garbage, because the library must set it even after an error. */
+static int get(struct word key)
+{
+    char *value = key.bytes;
+    size_t size = 1;
+    int code = kv_store_get(store, BYTES(key), &value, &size);
+    assert(code == KV_OK || (value == NULL && size == 0));
+    if (code == KV_OK)
+        print_hex(value, size);
     free(value);
     return code;
 }
+
+static int get_items(const char *command, const struct word *words)
+{
+    kv_store_item *items = &(kv_store_item) {0};
+    uint64_t revision = UINT64_MAX;
+    int code = IS("read") ? kv_store_read(store, BYTES(words[0]), &items)
+             : IS("list") ? kv_store_list(store, BYTES(words[0]), &items, &revision)
+             : kv_store_watch(store, BYTES(words[0]), words[1].number, &watch_revision, words[2].number,
+                              &items);
+    assert(code == KV_OK || (items == NULL && (!IS("list") || revision == 0)));
+    for (const kv_store_item *item = items; item != NULL; item = item->next) {
+        assert(item->revision <= (IS("watch") ? watch_revision : revision));
+        print_hex(item->key, item->key_size);
+        printf(",%s", item->value ? "" : "-");
+        if (item->value != NULL)
+            print_hex(item->value, item->value_size);
+        printf(",%" PRIu64 " ", item->revision);
+    }
+    free(items);
+    return code;
+}
+
+static int put(const char *command, const struct word *words)
+{
+    uint64_t revision = UINT64_MAX;
+    int code = IS("put") ? kv_store_put(store, BYTES(words[0]), BYTES(words[1]), &revision)
+             : IS("put-ttl") ? kv_store_put_ttl(store, BYTES(words[0]), BYTES(words[1]), words[2].number,
+                                                &revision)
+             : kv_store_put_if(store, BYTES(words[0]), words[2].number, BYTES(words[1]), words[3].number,
+                               &revision);
+    assert((code == KV_OK) == (revision != 0));
+    printf("%" PRIu64, revision);
+    return code;
+}
+
+/* ------------------------------------------------------------------------------- kv_store_call.h */
+
+/* Run a transaction with a large comparison. Unless `key` is empty, it deletes that key. */
+static int transact(struct word key)
+{
+    static char large[KV_VALUE_MAX];
+    kv_compare compare = {.keys.key = {1, "k"}, .target = KV_TARGET_VALUE, .value = {sizeof large, large}};
+    kv_operation deletion = {KV_OPERATION_DELETE, {.deletion.keys.key = {key.size, key.bytes}}};
+    kv_txn_args arguments = {.txn = {.compares = {1, &compare}, .failure = {key.size > 0, &deletion}}};
+    kv_txn_reply *reply;
+    int code = kv_store_call_txn(store, &arguments, &reply);
+    assert(arguments.header.session == 0 && arguments.header.deadline_ms == 0);
+    assert(reply == NULL || reply->result.code == code);
+    printf("%s", reply ? "reply" : "");
+    free(reply);
+    return code;
+}
+
+/* Print the number of events since a revision, or else the oldest revision that is left. */
+static int poll_events(uint64_t revision)
+{
+    kv_watch_args arguments = {.position.revision = revision, .wait_ms = 60000};
+    kv_watch_reply *reply;
+    int code = kv_store_call_watch(store, &arguments, &reply);
+    printf("%" PRIu64, code == KV_OK ? reply->result.kv_watch_result_u.ok.events.events_len
+                                     : (uint64_t) reply->header.compacted_revision);
+    free(reply);
+    return code;
+}
+
+static int ask_status(void)
+{
+    kv_status_reply *reply;
+    int code = kv_store_call_status(store, &(kv_status_args) {0}, &reply);
+    free(reply);
+    return code;
+}
+
+/* Make each mistake, and print those that don't get KV_INVALID and a text. */
+static int misuse(void)
+{
+#define REJECTS(call) if ((call) != KV_INVALID || !*kv_store_error(store)) printf("%s; ", #call)
+    char *value;
+    void *reply;
+    kv_store_item *items;
+    uint64_t number = 0, too_high = UINT64_MAX;
+    REJECTS(kv_store_get(store, NULL, 1, &value, NULL));
+    REJECTS(kv_store_get(store, "k", 0, &value, NULL));
+    REJECTS(kv_store_get(store, "k", 1, NULL, NULL));
+    REJECTS(kv_store_read(store, NULL, 1, &items));
+    REJECTS(kv_store_read(store, "k", 1, NULL));
+    REJECTS(kv_store_list(store, NULL, 1, &items, NULL));
+    REJECTS(kv_store_list(store, "k", 1, NULL, &number));
+    REJECTS(kv_store_watch(store, NULL, 1, 0, &number, 0, &items));
+    REJECTS(kv_store_watch(store, "", 0, 0, &number, 0, &items));
+    REJECTS(kv_store_watch(store, "k", 1, 2, &number, 0, &items));
+    REJECTS(kv_store_watch(store, "k", 1, 0, NULL, 0, &items));
+    REJECTS(kv_store_watch(store, "k", 1, 0, &too_high, 0, &items));
+    REJECTS(kv_store_watch(store, "k", 1, 0, &number, 0, NULL));
+    REJECTS(kv_store_put(store, NULL, 1, "v", 1, NULL));
+    REJECTS(kv_store_put(store, "k", 1, NULL, 1, NULL));
+    REJECTS(kv_store_put_ttl(store, "k", 1, NULL, 1, 1000, NULL));
+    REJECTS(kv_store_put_ttl(store, "k", 1, "v", 1, UINT64_MAX, NULL));
+    REJECTS(kv_store_put_if(store, NULL, 1, 0, "v", 1, 0, NULL));
+    REJECTS(kv_store_delete(store, NULL, 1));
+    REJECTS(kv_store_delete(store, "", 0));
+    REJECTS(kv_store_delete_if(store, NULL, 0, 1));
+    REJECTS(kv_store_register(store, "k", 1, "v", 1, 1000, NULL));
+    REJECTS(kv_store_register(store, "k", 1, "v", 1, 0, &number));
+    REJECTS(kv_store_call(store, 0, &(kv_status_args) {0}, &reply));
+    REJECTS(kv_store_call(store, 1000, &(kv_status_args) {0}, &reply));
+    REJECTS(kv_store_call(store, KV_STATUS, NULL, &reply));
+    REJECTS(kv_store_call_status(store, &(kv_status_args) {0}, NULL));
+    kv_store_require_revision(store, 0);
+    assert(kv_store_miss_reason(store) != NULL);
+    return KV_OK;
+}
+
+/* ------------------------------------------------------------------------------- threads and forks */
 
 /* All writers send the same put, so the cluster would take it for a retry if they shared a session. */
 static void put_often(kv_store *store)
 {
     for (int i = 0; i < puts_each; i++) {
-        if (kv_store_put(store, "counter", 7, "", 0, NULL) != KV_OK) {
+        if (kv_store_put(store, KV_STRING("counter"), NULL, 0, NULL) != KV_OK) {
             fprintf(stderr, "%s\n", kv_store_error(store));
             abort();
         }
@@ -62,7 +216,7 @@ static void put_often(kv_store *store)
 
 static void *run_thread(void *unused)
 {
-    kv_store *own = kv_store_open(servers, 120);
+    kv_store *own = kv_store_open(servers, &options);
     put_often(own);
     kv_store_close(own);
     return unused;
@@ -97,88 +251,101 @@ static void write_concurrently(void)
         assert(pthread_join(threads[i], NULL) == 0 && wait(&status) > 0 && status == 0);
 }
 
-/* Run a transaction with a large comparison. Unless `key` is empty, it deletes that key. */
-static int transact(char *key)
-{
-    static char large[KV_VALUE_MAX];
-    kv_compare compare = {.keys.key = {1, "k"}, .target = KV_TARGET_VALUE,
-                          .value = {sizeof large, large}};
-    kv_operation deletion = {KV_OPERATION_DELETE, {.deletion.keys.key = {from_hex(key), key}}};
-    kv_txn_args arguments = {.txn = {.compares = {1, &compare}, .failure = {*key != '\0', &deletion}}};
-    kv_txn_reply reply;
-    int code = KV_STORE_CALL(store, KV_TXN, kv_txn, &arguments, &reply);
-    assert(arguments.header.session == 0 && arguments.header.deadline_ms == 0);
-    assert(reply.result.code == code);
-    if (code == KV_OK) /* otherwise, freeing is optional */
-        KV_STORE_FREE(kv_txn, &reply);
-    else
-        printf("%d", reply.result.kv_txn_result_u.error.executed);
-    return code;
-}
+/* ------------------------------------------------------------------------------- commands */
 
-/* Print the number of events since a revision, or else the oldest revision that is left. */
-static int watch(uint64_t revision, uint64_t cluster_id)
-{
-    kv_watch_args arguments = {.header.cluster_id = cluster_id, .position.revision = revision,
-                               .wait_ms = 60000};
-    kv_watch_reply reply;
-    int code = KV_STORE_CALL(store, KV_WATCH, kv_watch, &arguments, &reply);
-    printf("%" PRIu64, code == KV_OK ? reply.result.kv_watch_result_u.ok.events.events_len
-                                     : (uint64_t) reply.header.compacted_revision);
-    KV_STORE_FREE(kv_watch, &reply);
-    return code;
-}
-
-static void on_signal(int number)
-{
-    assert(number == SIGUSR1 && write(STDOUT_FILENO, "signal\n", 7) == 7);
-}
-
-static int run(const char *command, char *first, char *second)
+static void prepare(const char *command, uint64_t number)
 {
     sigset_t signals;
     sigemptyset(&signals);
-    if (strcmp(command, "put") == 0) {
-        uint64_t revision;
-        int code = kv_store_put(store, first, from_hex(first), second, from_hex(second), &revision);
-        printf("%" PRIu64, revision);
-        return code;
-    }
-    if (strcmp(command, "get") == 0)
-        return get(first);
-    if (strcmp(command, "delete") == 0)
-        return kv_store_delete(store, first, from_hex(first));
-    if (strcmp(command, "txn") == 0)
-        return transact(first);
-    if (strcmp(command, "watch") == 0)
-        return watch(atoi(first), atoi(second));
-    if (strcmp(command, "concurrent") == 0) {
-        puts_each = atoi(first);
+    if (IS("watch-after")) {
+        watch_revision = number;
+    } else if (IS("errno")) {
+        printf("%d", store ? 0 : open_errno);
+    } else if (IS("concurrent")) {
+        puts_each = number;
         write_concurrently();
-    } else if (strcmp(command, "fix-pid") == 0) {
+    } else if (IS("fix-pid")) {
         fixed_pid = getpid();
-    } else if (strcmp(command, "raise-sigpipe") == 0) {
+    } else if (IS("timer")) {
+        struct timeval interval = {0, number * 1000};
+        assert(setitimer(ITIMER_REAL, &(struct itimerval) {interval, interval}, NULL) == 0);
+    } else if (IS("raise-sigpipe")) {
         sigaddset(&signals, SIGPIPE);
         assert(sigprocmask(SIG_BLOCK, &signals, NULL) == 0 && raise(SIGPIPE) == 0);
     } else {
-        assert(strcmp(command, "has-sigpipe") == 0 && sigpending(&signals) == 0);
+        assert(IS("has-sigpipe") && sigpending(&signals) == 0);
         printf("%d", sigismember(&signals, SIGPIPE));
     }
+}
+
+static int run(const char *command, const struct word *words)
+{
+    if (IS("get"))
+        return get(words[0]);
+    if (IS("read") || IS("list") || IS("watch"))
+        return get_items(command, words);
+    if (IS("put") || IS("put-ttl") || IS("put-if"))
+        return put(command, words);
+    if (IS("delete"))
+        return kv_store_delete(store, BYTES(words[0]));
+    if (IS("delete-if"))
+        return kv_store_delete_if(store, BYTES(words[0]), words[1].number);
+    if (IS("register"))
+        return kv_store_register(store, BYTES(words[0]), BYTES(words[1]), words[2].number, &lease);
+    if (IS("txn"))
+        return transact(words[0]);
+    if (IS("poll"))
+        return poll_events(words[0].number);
+    if (IS("status"))
+        return ask_status();
+    if (IS("misuse"))
+        return misuse();
+    prepare(command, words[0].number);
     return KV_OK;
+}
+
+/* Read a word in both ways. Its bytes get a block of their own, so that ASan sees a read past them. */
+static struct word parse_word(const char *text)
+{
+    size_t size = strlen(text) / 2;
+    struct word word = {malloc(size), size, strtoull(text, NULL, 10)};
+    for (size_t i = 0; i < size; i++) {
+        int high = text[2 * i], low = text[2 * i + 1];
+        word.bytes[i] = (high % 16 + high / 64 * 9) << 4 | (low % 16 + low / 64 * 9);
+    }
+    return word;
+}
+
+static void set_option(char *value)
+{
+#define NUMBER(field) if (IS(#field)) { options.field = strtoull(value, NULL, 10); return; }
+#define TEXT(field) if (IS(#field)) { options.field = value; return; }
+    const char *command = strsep(&value, "=");
+    NUMBER(timeout_ms) NUMBER(max_age_ms) NUMBER(cluster_id) NUMBER(use_tls)
+    TEXT(name_space) TEXT(user) TEXT(password)
+    TEXT(tls_ca) TEXT(tls_cert) TEXT(tls_key) TEXT(tls_server_name)
+    assert(IS("servers"));
+    servers = value;
 }
 
 int main(int argc, char **argv)
 {
-    assert(argc == 3);
-    servers = argv[1];
-    if ((store = kv_store_open(servers, atoi(argv[2]))) == NULL)
-        return errno;
+    for (int i = 1; i < argc; i++)
+        set_option(argv[i]);
+    store = kv_store_open(servers, &options);
+    open_errno = errno;
     sigaction(SIGUSR1, &(struct sigaction) {.sa_handler = on_signal}, NULL); /* without SA_RESTART */
+    sigaction(SIGALRM, &(struct sigaction) {.sa_handler = on_signal, .sa_flags = SA_RESTART}, NULL);
     char *line = NULL;
     for (size_t capacity = 0; getline(&line, &capacity, stdin) > 0; fflush(stdout)) {
-        char *rest = line, *command = strsep(&rest, " "), *first = strsep(&rest, " ");
-        int code = run(command, first, strsep(&rest, "\n"));
+        char *rest = line, *command = strsep(&rest, " \n");
+        struct word words[4];
+        for (int i = 0; i < 4; i++)
+            words[i] = parse_word(rest ? strsep(&rest, " \n") : "");
+        int code = run(command, words);
         printf("\t%d\t%d\t%s\n", code, kv_store_may_have_happened(store), kv_store_error(store));
+        for (int i = 0; i < 4; i++)
+            free(words[i].bytes);
     }
     free(line);
     kv_store_close(store);

@@ -9,7 +9,7 @@ from typing import Any
 
 NAME = "store.test"
 HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.1")
-"""The IPv4 addresses of `NAME`, as in tests/interop/c/several_addresses.c."""
+"""The IPv4 addresses of `NAME`."""
 
 
 def resolver(hosts: Sequence[str] = HOSTS) -> Callable[..., Any]:
