@@ -1,4 +1,4 @@
-"""One host name for all nodes: clients go on to its other addresses when a node fails."""
+"""One host name for all nodes, in Python. For the rules of all clients, see contract/clients."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import select
 import socket
 from argparse import Namespace
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,30 +16,17 @@ from kvstore._generated import admin, kv
 from kvstore.cli.base.connections import resolve_servers
 from kvstore.cli.main import PROGRAM
 from kvstore.client.admin import Admin
-from kvstore.errors import NodeFailedError, NodeUnreachableError, TlsHandshakeError
-from rpcgen_py import Server, TlsOptions
+from kvstore.errors import NodeFailedError, NodeUnreachableError
+from rpcgen_py import Server
 from rpcgen_py.runtime.programs.program import GeneratedServer
 from rpcgen_py.runtime.wire.address import Address, FoundAddress
 from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer, error, item, serving
 from tests.kvstore.client.fake_cluster import Cluster
-from tests.kvstore.cluster import python
-from tests.support.environment.certificates import Authority
 from tests.support.environment.host_names import HOSTS, NAME, resolver
 from tests.support.environment.network_namespaces import run_in_process
 from tests.support.environment.ports import free_ports
 
 Connect = Callable[..., Any]
-
-PROJECT = Path(__file__).parents[3]
-
-KVCTL = """
-import _socket, sys
-from tests.support.environment.host_names import resolver
-_socket.getaddrinfo = resolver()
-sys.argv[0] = "kvctl"
-from kvstore.entry_points import kvctl
-sys.exit(kvctl())
-"""
 
 
 @pytest.fixture
@@ -59,38 +45,6 @@ def cluster(port: int) -> Iterator[Cluster]:
         yield cluster
 
 
-def hung_node(port: int) -> socket.socket:
-    """Return a socket at the first address, for which only the kernel accepts connections."""
-    return socket.create_server((HOSTS[0], port))
-
-
-def test_hung_node_is_left(cluster: Cluster, port: int, connect: Connect) -> None:
-    cluster.stop(cluster.nodes[0])
-    with hung_node(port), connect(f"{NAME}:{port}", timeout=30) as store:
-        store.put("k", "v")
-        assert store.get("k").key_version == 1
-
-
-@pytest.mark.parametrize("words", ["get k", "put k new"])
-def test_kvctl_leaves_hung_node(cluster: Cluster, port: int, words: str) -> None:
-    with kvstore.connect(cluster.servers, timeout=30) as store:
-        store.put("k", "old")
-        cluster.stop(cluster.nodes[0])
-        with hung_node(port):
-            result = python(KVCTL, f"--server={NAME}:{port}", *words.split(), cwd=PROJECT)
-    expected = "old\n" if words == "get k" else "OK (replicated to 3 nodes)\n"
-    assert (result.returncode, result.stdout, result.stderr) == (0, expected, "")
-
-
-def test_failed_nodes_are_left(cluster: Cluster, port: int, connect: Connect) -> None:
-    first, second, third = cluster.nodes
-    for node in (first, second):
-        node.faults.extend(["failed"] * 1000)
-    third.faults.extend(["no_quorum"] * 2)
-    with connect(f"{NAME}:{port}", timeout=30) as store:
-        assert store.get("k") is None
-
-
 @pytest.fixture
 def reinstalled(cluster: Cluster, port: int) -> Iterator[Cluster]:
     """Yield a cluster of one node that has just started at the first address. The old one has k."""
@@ -106,28 +60,12 @@ def reinstalled(cluster: Cluster, port: int) -> Iterator[Cluster]:
         yield stray
 
 
-@pytest.mark.parametrize("exactly_once", [True, False])
-def test_reinstalled_node_is_left(
-    reinstalled: Cluster, port: int, connect: Connect, exactly_once: bool
+def test_write_without_a_session_leaves_reinstalled_node(
+    reinstalled: Cluster, port: int, connect: Connect
 ) -> None:
-    with connect(f"{NAME}:{port}", timeout=30, exactly_once=exactly_once) as store:
+    with connect(f"{NAME}:{port}", timeout=30, exactly_once=False) as store:
         store.put("k", "new")
         assert store.get("k").key_version == 2
-
-
-@pytest.mark.parametrize("words", ["get k", "put k new"])
-def test_kvctl_leaves_reinstalled_node(reinstalled: Cluster, port: int, words: str) -> None:
-    result = python(KVCTL, f"--server={NAME}:{port}", *words.split(), cwd=PROJECT)
-    assert result.stdout == ("old\n" if words == "get k" else "OK (replicated to 3 nodes)\n")
-    assert not reinstalled.headers("KV_PUT")
-
-
-def test_new_node_serves_a_name_of_its_own(
-    reinstalled: Cluster, port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("_socket.getaddrinfo", resolver(HOSTS[:1]))
-    with connect(f"{NAME}:{port}", timeout=30) as store:
-        assert store.get("k") is None
 
 
 def test_follower_forwards_first_write_for_a_name_of_its_own(
@@ -154,13 +92,6 @@ def test_each_failed_node_is_tried_once(
     assert [len(node.faults) for node in cluster.nodes] == [1, 1, 1]
 
 
-def test_kvctl_leaves_failed_node(cluster: Cluster, port: int) -> None:
-    """The shortcut gets the error, so the client has not looked up the name yet."""
-    cluster.nodes[0].faults.extend(["failed"] * 1000)
-    result = python(KVCTL, f"--server={NAME}:{port}", "put", "k", "v", cwd=PROJECT)
-    assert (result.returncode, result.stderr) == (0, "")
-
-
 def test_kvctl_leaves_node_that_rpcbind_names(
     cluster: Cluster, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,18 +105,6 @@ def test_kvctl_leaves_node_that_rpcbind_names(
     for host in ("localhost", HOSTS[0]):
         options = Namespace(server=host, timeout=30)
         assert resolve_servers(options) == [f"tcp://{HOSTS[0]}:{port}"]
-
-
-def test_write_is_applied_once_across_addresses(
-    cluster: Cluster, port: int, connect: Connect
-) -> None:
-    first, second, third = cluster.nodes
-    first.faults.extend(["pass", "unknown_result", *["no_quorum"] * 1000])
-    second.faults.extend(["unavailable"] * 1000)
-    with connect(f"{NAME}:{port}", timeout=30) as store:
-        store.put("k", "v")
-        assert store.get("k").key_version == 1
-    assert {name for name, _ in third.received} >= {"KV_PUT", "KV_GET"}
 
 
 def test_failed_address_is_used_again(cluster: Cluster, port: int, connect: Connect) -> None:
@@ -239,44 +158,11 @@ def test_snapshot_stays_with_node_that_began_it(port: int, monkeypatch: pytest.M
         assert [*client.snapshot()] == [b"one", b"two"]
 
 
-@pytest.mark.parametrize("names", [f"DNS:{NAME}", f"IP:{HOSTS[1]}"])
-def test_tls_verifies_name_at_next_address(
-    port: int, connect: Connect, names: str, tmp_path: Path
-) -> None:
-    tls = Authority(tmp_path).issue("node", "/CN=node", names)
-    with hung_node(port), Server(tls=TlsOptions(cert=tls.cert, key=tls.key)) as server:
-        server.add(ScriptedServer({"GET": item(b"k", b"v")}))
-        server.listen(f"tcp://{HOSTS[1]}:{port}")
-        server.start()
-        with connect(f"{NAME}:{port}", timeout=30, tls=TlsOptions(ca=tls.ca)) as store:
-            if names.startswith("DNS"):
-                assert store.get("k").value == b"v"
-            else:
-                with pytest.raises(TlsHandshakeError, match=NAME):
-                    store.get("k")
-
-
 def test_error_names_host_once(port: int, connect: Connect) -> None:
     with connect(f"{NAME}:{port}", timeout=0.2) as store:
         with pytest.raises(NodeUnreachableError) as failure:
             store.get("k")
         assert failure.value.unreachable == (f"tcp://{NAME}:{port}",)
-
-
-@pytest.mark.needs("::1")
-def test_name_stays_with_preferred_family(
-    port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A policy may deny the node's other family."""
-    monkeypatch.setattr("_socket.getaddrinfo", resolver((HOSTS[0], "::1", HOSTS[1])))
-    script = {"GET": [error(kv.KV_UNAVAILABLE, "starting"), item(b"k", b"v")]}
-    with (
-        serving(script, at=f"{HOSTS[0]}:{port}"),
-        serving(script, at=f"{HOSTS[1]}:{port}"),
-        serving({"GET": error(kv.KV_DENIED, "denied")}, at=f"[::1]:{port}"),
-        connect(f"{NAME}:{port}", timeout=30) as store,
-    ):
-        assert store.get("k").value == b"v"
 
 
 @pytest.mark.needs("::1")

@@ -188,26 +188,6 @@ def test_store_ignores_nodes_of_another_cluster(
             assert foreign_store.get("k") is None
 
 
-@pytest.mark.usefixtures("short_pauses")
-def test_client_ignores_cluster_without_leader(
-    cluster: Cluster, connect: Callable[..., Any]
-) -> None:
-    with Cluster(size=1) as old_cluster:
-        (old_node,) = old_cluster.nodes
-        old_node.engine.cluster_id = 8
-        old_cluster.state_machine.clusters = (8,)
-        old_cluster.leader = old_node.engine.leader_id = None
-        old_node.engine.age_ms = 5  # 0 would mean that the node has a leader
-        with connect(f"{old_node.address},{cluster.servers}") as store:
-            wait_for_refresh(old_cluster)
-            store.put("k", "1")
-            store.put("k", "2")
-            assert store.get("k").value == b"2"
-    assert old_cluster.headers("KV_SESSION_OPEN")
-    # The client learns the cluster's id from the first reply.
-    assert [header.cluster_id for header in cluster.headers("KV_PUT")] == [0, 7]
-
-
 def test_serializable_reader_keeps_to_its_cluster(
     cluster: Cluster, connect: Callable[..., Any]
 ) -> None:

@@ -16,37 +16,6 @@ from tests.kvstore.cluster import run_in_threads
 
 Connect = Callable[..., Any]
 
-TRANSIENT_FAULTS = ["lose_reply", "drop_call", "unknown_result", "busy", "unavailable", "no_quorum"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("fault", TRANSIENT_FAULTS)
-def test_change_is_executed_once_despite_fault(
-    cluster: Cluster, connect: Connect, fault: str
-) -> None:
-    with connect(cluster.servers, timeout=4.0) as store:
-        store.put("k", "0")
-        assert cluster.leader is not None
-        cluster.leader.faults += [fault]
-        result = store.put("k", "1", previous=True)
-        assert result.previous.value == b"0"
-        assert store.get("k").key_version == 2
-    puts = cluster.headers("KV_PUT")
-    assert len({header.session for header in puts}) == 1
-    assert sorted({header.sequence for header in puts}) == [1, 2]
-
-
-@pytest.mark.parametrize("ttl", [None, 60])
-def test_retried_conditional_write_does_not_conflict_with_itself(
-    cluster: Cluster, store: Any, ttl: float | None
-) -> None:
-    store.put("other", "opens the session")
-    assert cluster.leader is not None
-    cluster.leader.faults += ["lose_reply", "lose_reply"]
-    revision = store.put("k", "v", if_revision=0, ttl=ttl).revision
-    cluster.leader.faults += ["lose_reply"]
-    assert store.delete("k", if_revision=revision)
-
 
 def test_all_changes_have_sequence_numbers(cluster: Cluster, store: Any) -> None:
     store.put("k", "v")
@@ -74,64 +43,12 @@ def test_acknowledged_results_are_dropped(cluster: Cluster, connect: Connect) ->
     assert codes == [kv.KV_OUTCOME_FORGOTTEN] * 19 + [kv.KV_INVALID]
 
 
-def test_first_change_opens_session(cluster: Cluster, connect: Connect) -> None:
-    with connect(cluster.servers) as store:
-        store.get("k")
-        assert not cluster.headers("KV_SESSION_OPEN")
-        store.put("k", "v")
-        store.put("k", "w")
-    assert len(cluster.headers("KV_SESSION_OPEN")) == 1
-
-
 def test_threads_share_one_session(cluster: Cluster, connect: Connect) -> None:
     with connect(cluster.servers, timeout=10.0) as store:
         run_in_threads(*(partial(store.put, f"k{n}", "v") for n in range(16)))
         assert store.count(prefix="k") == 16
     assert len(cluster.headers("KV_SESSION_OPEN")) == 1
     assert sorted({h.sequence for h in cluster.headers("KV_PUT")}) == list(range(1, 17))
-
-
-def test_forgotten_session_is_replaced(cluster: Cluster, connect: Connect) -> None:
-    with connect(cluster.servers) as store:
-        store.put("k", "before")
-        cluster.run_in_loop(cluster.forget_sessions)
-        store.put("k", "after")
-        assert store.get("k").key_version == 2
-    assert len({header.session for header in cluster.headers("KV_PUT")}) == 2
-
-
-def test_result_is_unknown_after_session_is_forgotten(cluster: Cluster, connect: Connect) -> None:
-    with connect(cluster.servers, timeout=4.0) as store:
-        store.put("k", "before")
-        assert cluster.leader is not None
-        cluster.leader.faults += ["unknown_result"]
-        for node in cluster.nodes:
-            node.faults += ["forget_sessions"]
-        with pytest.raises(errors.SessionExpiredError, match="may have happened") as excinfo:
-            store.put("k", "once")
-        assert excinfo.value.may_have_executed
-        assert store.get("k").key_version == 2
-        store.put("k", "after")  # a different change, so it may open a new session
-        assert store.get("k").key_version == 3
-    assert len({header.session for header in cluster.headers("KV_PUT")}) == 2
-
-
-def test_timed_out_change_is_not_executed_later(cluster: Cluster, connect: Connect) -> None:
-    """Check that the next change tells the cluster to ignore the one that timed out."""
-    with connect(cluster.servers, timeout=5.0) as store:
-        store.put("k", "0")
-        for node in cluster.nodes:
-            node.faults += ["drop_call"] * 50
-        with pytest.raises(errors.KvError) as excinfo:
-            store.put("k", "late", timeout=0.5)
-        assert excinfo.value.may_have_executed
-        for node in cluster.nodes:
-            node.faults.clear()
-        store.put("k", "1")
-        timed_out, next_change = (
-            next(h for h in cluster.headers("KV_PUT") if h.sequence == n) for n in (2, 3)
-        )
-        assert next_change.lowest_unanswered > timed_out.sequence
 
 
 @pytest.mark.parametrize("leader_address", ["reachable", "unreachable", "malformed"])
@@ -161,15 +78,6 @@ def test_calls_are_forwarded_if_client_knows_one_node(cluster: Cluster, connect:
     assert [h.hops for h in cluster.headers("KV_PUT")] == [0]
 
 
-def test_change_follows_new_leader(cluster: Cluster, connect: Connect) -> None:
-    with connect(cluster.servers, timeout=4.0) as store:
-        store.put("k", "0")
-        cluster.stop(cluster.nodes[0])
-        cluster.leader = cluster.nodes[1]
-        store.put("k", "1")
-        assert store.get("k").key_version == 2
-
-
 @pytest.mark.slow
 def test_quorum_error_names_unreachable_nodes(cluster: Cluster, connect: Connect) -> None:
     def put_error(store: Any) -> errors.NoQuorumError:
@@ -194,19 +102,6 @@ def test_silent_cluster_raises_deadline_error(cluster: Cluster, connect: Connect
         assert excinfo.value.may_have_executed
         for node in cluster.nodes:
             node.faults.clear()
-
-
-@pytest.mark.never_retried
-def test_result_is_unknown_after_quorum_is_lost(cluster: Cluster, connect: Connect) -> None:
-    with connect(cluster.servers, timeout=1.0) as store:
-        store.put("k", "0")
-        for node in cluster.nodes:
-            node.faults += ["no_quorum"] * 99
-        cluster.nodes[0].faults.appendleft("unknown_result")
-        with pytest.raises(errors.NoQuorumError, match="may have happened") as excinfo:
-            store.put("k", "1")
-        assert excinfo.value.may_have_executed
-        assert "nothing was changed" not in str(excinfo.value)
 
 
 def test_change_without_session_is_not_retried(cluster: Cluster, connect: Connect) -> None:
