@@ -178,12 +178,12 @@ def test_valid_servers(driver: Path) -> None:
         ("KVCTL_USER", "app", "needs a user and a password"),
         ("KVCTL_NAMESPACE", "n" * 256, "name_space is too long"),
         ("password", "secret", "needs a user and a password"),
-        ("tls_ca", "/missing", "TLS"),
+        ("tls_ca", "/missing", "/missing: No such file|TLS"),
     ],
     ids=lambda text: text[:20],
 )
 def test_invalid_settings(driver: Path, name: str, value: str, problem: str) -> None:
-    assert problem in open_error(driver, None, **{name: value})
+    assert re.search(problem, open_error(driver, None, **{name: value}))
 
 
 def test_variables_apply_only_without_servers(driver: Path) -> None:

@@ -292,6 +292,8 @@ static int run(const char *command, const struct word *words)
         return kv_store_delete_if(store, BYTES(words[0]), words[1].number);
     if (IS("register"))
         return kv_store_register(store, BYTES(words[0]), BYTES(words[1]), words[2].number, &lease);
+    if (IS("unregister"))
+        return kv_store_unregister(store, lease);
     if (IS("txn"))
         return transact(words[0]);
     if (IS("poll"))

@@ -302,7 +302,7 @@ class CClient(Client):
             finally:
                 is_stopped.set()
                 renewals.result()
-        self.delete(key)
+        self._call("unregister")
 
     def check_health(self) -> None:
         self._call("status")

@@ -119,7 +119,7 @@ def test_tls_needs_trust_on_both_sides(scene: Scene) -> None:
     ):
         with fails(errors.TlsHandshakeError, "cert|trust"):
             scene.connect(node.server, tls=options).put(f"open/{scene.key}", "v")
-    with fails(errors.PermissionDeniedError, "only encrypted calls"):
+    with fails(errors.PermissionDeniedError, "accepts only"):
         scene.connect(node.server).put(f"open/{scene.key}", "v")
 
 

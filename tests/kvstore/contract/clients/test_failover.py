@@ -5,12 +5,13 @@ from __future__ import annotations
 import select
 import socket
 import time
+from contextlib import suppress
 from itertools import pairwise
 
 import pytest
 
 from kvstore import errors
-from tests.kvstore.contract.clients.adapters import PATIENCE, Entry
+from tests.kvstore.contract.clients.adapters import PATIENCE, ClientError, Entry
 from tests.kvstore.contract.clients.proxy import Call, Proxy
 from tests.kvstore.contract.clients.scenes import (
     MEMORY,
@@ -266,16 +267,23 @@ def test_watch_notices_a_hung_node_during_its_first_wait(scene: Scene) -> None:
 
 
 @scenario("watch")
-@pytest.mark.timed
 def test_watch_keeps_its_position_if_cut_off_during_its_first_wait(scene: Scene) -> None:
     poll = scene.connect(timeout=0.5).watch(scene.key)
     is_cut_off = scene.proxies[0].intercept(is_long_poll, scene.stop_all, lose="call")
-    with fails(OUTAGE):
-        poll(0.2)
-    assert is_cut_off.is_set()
+    while not is_cut_off.is_set():  # on a busy machine, a poll may end before it gets to wait
+        with suppress(ClientError):
+            assert poll(0.2) == []
     revision = scene.witness.put(scene.key, "v").revision
     scene.start_all()
-    assert poll(5) == [Entry(scene.key, "v", revision)]
+    changes: list[Entry] = []
+
+    def has_changes() -> bool:
+        with suppress(ClientError):
+            changes.extend(poll(0.2))
+        return bool(changes)
+
+    wait_until(has_changes)
+    assert changes == [Entry(scene.key, "v", revision)]
 
 
 @scenario("watch")

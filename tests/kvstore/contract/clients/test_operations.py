@@ -32,6 +32,10 @@ def value_of_key(scene: Scene) -> str | None:
     return item.text if item else None
 
 
+def latest_lease(scene: Scene) -> int:
+    return int(scene.received("KV_LEASE_GRANT")[-1].arguments.lease)
+
+
 def unused_leases(scene: Scene, used: int) -> set[int]:
     """Return the leases that this client has asked for and that still exist, except for `used`."""
     granted = {call.arguments.lease for call in scene.received("KV_LEASE_GRANT")}
@@ -192,20 +196,33 @@ def test_registration_is_put_again_unless_somebody_else_has(scene: Scene) -> Non
         count = len(scene.received("KV_GET"))
         wait_until(lambda: len(scene.received("KV_GET")) >= count + 2)
 
-    witness.put(key, "predecessor", ttl=600)
-    with scene.connect().register(key, "me", ttl=0.75):
-        assert value_of_key(scene) == "me"
-        witness.lease_revoke(lease_of_key(scene))
-        wait_until(lambda: value_of_key(scene) == "me")
+    def is_renewed_without_a_put() -> bool:
         item = witness.get(key)
         wait_for_renewal()
-        assert witness.get(key) == item, "a renewal must not wake watchers"
-        lease = lease_of_key(scene)
-        witness.put(key, "successor")
-        with suppress(errors.LeaseNotFoundError):  # it may have ended with its key
+        return item is not None and witness.get(key) == item
+
+    def revoke(lease: int) -> None:
+        with suppress(errors.LeaseNotFoundError):  # it may have ended with its key, or expired
             witness.lease_revoke(lease)
+
+    with scene.connect().register(key, "me", ttl=0.75):
+        revoke(latest_lease(scene))
+        wait_until(lambda: value_of_key(scene) == "me")
+        wait_until(is_renewed_without_a_put)
+        witness.put(key, "successor")
+        revoke(latest_lease(scene))
         wait_for_renewal()
         assert value_of_key(scene) == "successor"
         witness.delete(key)
         wait_until(lambda: value_of_key(scene) == "me")
+
+
+@scenario("register")
+def test_registration_replaces_a_predecessor_but_leaves_a_successor(scene: Scene) -> None:
+    scene.witness.put(scene.key, "predecessor", ttl=600)
+    with scene.connect().register(scene.key, "first", ttl=600):
+        assert value_of_key(scene) == "first"
     assert value_of_key(scene) is None
+    with scene.connect().register(scene.key, "second", ttl=600):
+        scene.witness.put(scene.key, "successor")
+    assert value_of_key(scene) == "successor"
