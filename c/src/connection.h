@@ -60,6 +60,7 @@ struct connection {
     struct ssl_st *tls;
     int64_t stall_time; /* when we give up unless data flows */
     int undelivered;    /* the bytes of a large call that had not left this host at the last check */
+    int late_reads;     /* after the deadline, when we no longer wait for data */
     uint32_t xid;
     unsigned probe_count; /* without a reply so far */
     struct opaque_auth credential;

@@ -13,6 +13,8 @@
 
 #include "connection.h"
 
+#define LATE_READS_MAX 4096 /* enough for a reply that arrived while this process was stopped */
+
 static int wait_through_signals(struct connection *connection, int fd, short events, int64_t deadline)
 {
     int error;
@@ -81,7 +83,9 @@ int socket_transfer(struct connection *connection, short direction, void *bytes,
             error = count > 0 ? 0 : count == 0 ? ECONNRESET : errno;
         }
         int64_t time = now();
-        if (count > 0 && time > limits->deadline + limits->silence_timeout) {
+        bool is_late = direction == POLLIN && time > limits->deadline;
+        connection->late_reads = is_late ? connection->late_reads + 1 : 0;
+        if (connection->late_reads > LATE_READS_MAX) {
             error = ETIMEDOUT; /* an endless reply */
         } else if (count > 0 || (error == ETIMEDOUT && is_still_sending(connection))) {
             connection->stall_time = MIN(time + limits->silence_timeout, limits->deadline);

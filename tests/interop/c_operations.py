@@ -25,7 +25,7 @@ class Operations:
     """The program c/operation_driver.c."""
 
     def __init__(self, library: CLibrary) -> None:
-        wrapped = ["malloc", "calloc", "realloc", "mmap", "getaddrinfo"]
+        wrapped = ["malloc", "calloc", "realloc", "mmap", "getaddrinfo", "send", "clock_gettime"]
         wrapped += ["BIO_meth_new", "BIO_new", "SSL_CTX_new", "SSL_new"] * library.has_tls
         options = [f"-Wl,--wrap={name}" for name in wrapped] + ["-DWRAPS_OPENSSL"] * library.has_tls
         sources = (SOURCES / "operation_driver.c", SOURCES / "operations.c")

@@ -19,10 +19,12 @@ from tests.interop.c_operations import (
     fragment,
 )
 from tests.kvstore.cli.scripted_server import (
+    commit,
     error,
     item,
     members_at,
     range_result,
+    serving,
     status_fields,
 )
 from tests.support.environment.certificates import authority
@@ -88,6 +90,14 @@ def test_too_many_members(operations: Operations) -> None:
         longer = status.replace((1).to_bytes(4) + member, count.to_bytes(4) + member * count)
         with answering(after_status(lambda call: fragment(call.xid + VALUE), longer)) as server:
             assert operations.run("get", server)[0] == code
+
+
+def test_process_is_stopped_beyond_its_timeout(operations: Operations) -> None:
+    """The write has left and its reply has arrived, so there is no reason to fail."""
+    script = {"STATUS": status_fields(), "PUT": {"commit": commit(1), "previous": None}}
+    procedure = str(kv.KV_V1.KV_PUT.number)
+    with serving(script) as (server, _):
+        assert operations.run("put", server, STOP_AFTER=procedure) == (kv.KV_OK, "")
 
 
 def test_plain_text_after_starttls_is_rejected(operations: Operations, library: CLibrary) -> None:

@@ -1,6 +1,7 @@
 /*
  * operation_driver MODE MAX_AGE_MS OPERATION: runs one of operations.c with kvctl's variables.
  * It prepares the operation, and checks its effect, through the node in the variable WITNESS, if any.
+ * After it has sent the procedure with the number in STOP_AFTER, it acts as if stopped for an hour.
  *
  *     list     prints the names of all operations
  *     run      runs it once, and prints its code and the error
@@ -10,9 +11,11 @@
 #include <dirent.h>
 #include <errno.h>
 #include <netdb.h>
+#include <poll.h>
 #include <signal.h>
 #include <sys/mman.h>
 #include <sys/time.h>
+#include <time.h>
 
 #include "operations.h"
 
@@ -46,6 +49,28 @@ WRAP(void *, BIO_new, NULL, (void *method), (method))
 WRAP(void *, SSL_CTX_new, NULL, (void *method), (method))
 WRAP(void *, SSL_new, NULL, (void *context), (context))
 #endif
+
+static time_t seconds_stopped;
+
+ssize_t __real_send(int fd, const void *call, size_t size, int flags);
+ssize_t __wrap_send(int fd, const void *call, size_t size, int flags)
+{
+    ssize_t count = __real_send(fd, call, size, flags);
+    const char *procedure = getenv("STOP_AFTER");
+    if (procedure != NULL && ((const uint8_t *) call)[27] == atoi(procedure)) {
+        poll(&(struct pollfd) {fd, POLLIN, 0}, 1, -1);
+        seconds_stopped += 3600;
+    }
+    return count;
+}
+
+int __real_clock_gettime(clockid_t clock, struct timespec *time);
+int __wrap_clock_gettime(clockid_t clock, struct timespec *time)
+{
+    int result = __real_clock_gettime(clock, time);
+    time->tv_sec += seconds_stopped;
+    return result;
+}
 
 static kv_store_options options;
 static kv_store *witness; /* whose allocations never fail */
