@@ -13,6 +13,7 @@
 
 #include "connection.h"
 
+#define SEND_CHECK_INTERVAL (10 * MILLISECOND) /* so that we know when a large call has left */
 #define LATE_READS_MAX 4096 /* enough for a reply that arrived while this process was stopped */
 
 static int wait_through_signals(struct connection *connection, int fd, short events, int64_t deadline)
@@ -75,8 +76,9 @@ int socket_transfer(struct connection *connection, short direction, void *bytes,
     const struct limits *limits = &connection->limits;
     int fd = connection->fd, error = direction == POLLIN ? EAGAIN : 0;
     for (;;) {
+        int64_t check_time = connection->undelivered > 0 ? now() + SEND_CHECK_INTERVAL : INT64_MAX;
         if (error == EAGAIN || error == EINTR)
-            error = wait_through_signals(connection, fd, direction, connection->stall_time);
+            error = wait_through_signals(connection, fd, direction, MIN(connection->stall_time, check_time));
         ssize_t count = -1;
         if (error == 0) {
             count = direction == POLLIN ? recv(fd, bytes, size, 0) : send(fd, bytes, size, MSG_NOSIGNAL);
@@ -91,6 +93,8 @@ int socket_transfer(struct connection *connection, short direction, void *bytes,
             connection->stall_time = MIN(time + limits->silence_timeout, limits->deadline);
             if (count > 0)
                 return count;
+            error = EAGAIN;
+        } else if (error == ETIMEDOUT && time >= check_time && time < connection->stall_time) {
             error = EAGAIN;
         }
         if (error != EAGAIN && error != EINTR) {
