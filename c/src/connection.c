@@ -93,14 +93,14 @@ static bool receive_record(struct connection *connection, char **record, size_t 
 static bool probe_if_silent(struct connection *connection)
 {
     struct limits *limits = &connection->limits;
-    int64_t start = now();
+    int64_t start = now(), overdue = limits->poll_end + limits->silence_timeout / 4;
     if (start >= limits->poll_end || connection->probe_count > 0 ||
         connection->input_start < connection->input_end || tls_has_input(connection))
         return true;
     int error;
     do {
         int64_t interval = limits->is_interrupted ? SHORTEST_POLL : PROBE_INTERVAL;
-        error = wait_for(connection->fd, POLLIN, start + interval);
+        error = wait_for(connection->fd, POLLIN, MIN(start + interval, overdue));
         limits->is_interrupted |= error == EINTR;
     } while (error == EINTR);
     if (error == 0)
