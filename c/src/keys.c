@@ -187,8 +187,10 @@ static int poll_events(kv_store *store, kv_watch_args *arguments, struct item_li
     if (code == KV_OK) {
         const kv_watch_ok *ok = &RESULT(watch, reply)->ok;
         kv_watch_position old = arguments->position, next = arguments->position = ok->next;
-        if (next.revision < MAX(old.revision, 1) ||
-            (next.revision == old.revision && next.offset != 0 && next.offset <= old.offset))
+        bool is_stuck = next.revision == old.revision && next.offset != 0 && next.offset <= old.offset;
+        if (is_stuck && ok->events.events_len == 0)
+            code = store_fail(store, KV_UNAVAILABLE, "timed out within a large transaction; try again");
+        else if (is_stuck || next.revision < MAX(old.revision, 1))
             code = fail_without_progress(store);
         const kv_event *event = ok->events.events_val;
         for (u_int i = 0; code == KV_OK && i < ok->events.events_len; i++, event++)
@@ -218,8 +220,9 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
     int64_t end = now() + from_ms(wait_ms);
     do {
         int64_t wait = end - now();
-        arguments.wait_ms = MIN(MAX(wait, 0), 3600 * SECOND) / MILLISECOND + 1;
         arguments.flags = wait <= 0 || next->offset != 0 ? KV_WATCH_NO_WAIT : 0;
+        /* Even with that flag, `wait_ms` would limit the node's time to fetch past events. */
+        arguments.wait_ms = arguments.flags ? 0 : MIN(wait, 3600 * SECOND) / MILLISECOND + 1;
         if ((code = poll_events(store, &arguments, &list)) != KV_OK)
             break;
         *revision = next->revision - 1;

@@ -100,6 +100,17 @@ def test_process_is_stopped_beyond_its_timeout(operations: Operations) -> None:
         assert operations.run("put", server, STOP_AFTER=procedure) == (kv.KV_OK, "")
 
 
+def test_node_runs_out_of_time_within_a_revision(operations: Operations) -> None:
+    """A node that fetches events from etcd stops after `wait_ms`, also with KV_WATCH_NO_WAIT."""
+    position = kv.kv_watch_position(revision=5, offset=1)
+    event = kv.kv_event(kind=kv.KV_EVENT_PUT, item=item(b"k"), previous=None)
+    replies = [{"events": events, "next": position} for events in ((event,), ())]
+    with serving({"STATUS": status_fields(), "WATCH": replies}) as (server, node):
+        assert operations.run("watch", server)[0] == kv.KV_UNAVAILABLE
+    last_poll = node.calls["WATCH"][-1]
+    assert (last_poll.flags, last_poll.wait_ms) == (kv.KV_WATCH_NO_WAIT, 0)
+
+
 def test_plain_text_after_starttls_is_rejected(operations: Operations, library: CLibrary) -> None:
     """Otherwise, the library would take it for the first encrypted reply."""
     if not library.has_tls:
