@@ -147,9 +147,9 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
  * so if you keep calling, you get every change once, and never only a part of a transaction.
  *
  * If nothing changes in time, or a signal handler runs, the code is KV_OK and `*changes` is NULL. After
- * KV_COMPACTED, which also follows a restore from a backup, you have missed changes: list the keys
- * again. In an outage, it returns KV_UNAVAILABLE within 10 seconds plus the store's timeout, or after a
- * signal once it has tried each node.
+ * KV_COMPACTED, you have missed changes: list the keys again. It also follows a restore from a backup,
+ * unless that reuses revisions, as etcd's does by default. In an outage, the call returns KV_UNAVAILABLE
+ * within 10 seconds plus the store's timeout, or after a signal once it has tried each node.
  */
 int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned flags, uint64_t *revision,
                    uint64_t wait_ms, kv_store_item **changes);
@@ -160,7 +160,7 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
 int kv_store_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t value_size,
                  uint64_t *revision);
 
-/* Set a key that the cluster deletes after `ttl_ms`, or somewhat later. With 0, it never does. */
+/* Set a key that expires after `ttl_ms` or somewhat later, or never with 0. A TTL needs `lease` rights. */
 int kv_store_put_ttl(kv_store *store, const void *key, size_t key_size, const void *value,
                      size_t value_size, uint64_t ttl_ms, uint64_t *revision);
 
@@ -184,7 +184,7 @@ int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64
  * The first call puts the key, even if it exists. Later ones renew it without waking watchers, and put
  * it again if `value` has changed, or if it has expired or was deleted, which also changes `*lease`.
  * While the key holds somebody else's put, they return KV_CONFLICT. A renewal tries several nodes within
- * half of `ttl_ms`. You need the rights to read and write the key.
+ * half of `ttl_ms`. A policy must give you the rights `read`, `write` and `lease`.
  */
 int kv_store_register(kv_store *store, const void *key, size_t key_size, const void *value,
                       size_t value_size, uint64_t ttl_ms, uint64_t *lease);
