@@ -264,8 +264,8 @@ class RetryPlan:
 
     def _avoid_failed_node(self, error: KvError, now: float) -> None:
         """Steer later attempts away from a node that is at fault, also those of other calls."""
-        if isinstance(error, NO_REPLY) and error.code is None:
-            self._nodes.record_timeout(self._address, now)
+        if isinstance(error, NODE_FAILURES) or (isinstance(error, NO_REPLY) and error.code is None):
+            self._nodes.record_failure(self._address, now)
         is_at_fault = isinstance(error, (*RETRY_ELSEWHERE, *NODE_FAILURES))
         rotation = self._nodes.rotations.get(self._address)
         if rotation is not None and is_at_fault and not isinstance(error, NotLeaderError):
@@ -450,8 +450,8 @@ class NodeSelector:
         if self.preferred == address:
             self.preferred = self.next_after(address)
 
-    def record_timeout(self, address: str, now: float) -> None:
-        """Record that `address` did not reply."""
+    def record_failure(self, address: str, now: float) -> None:
+        """Record that `address` did not reply, or leads to no working node of this cluster."""
         self.prefer_other_than(address)
         if self._is_avoided(address, now):
             return  # another call has already recorded this failure

@@ -183,13 +183,13 @@ def test_silent_node_is_avoided_longer_each_time() -> None:
     nodes = NodeSelector([A, B])
     now = 0.0
     for seconds in (10.0, 20.0, 40.0, 80.0, 160.0, 160.0):
-        nodes.record_timeout(A, now)
-        nodes.record_timeout(A, now + 1.0)  # a concurrent call in another thread
+        nodes.record_failure(A, now)
+        nodes.record_failure(A, now + 1.0)  # a concurrent call in another thread
         assert nodes.usable_leader(A, now + seconds - 0.1) is None
         now += seconds
         assert nodes.usable_leader(A, now) == A
     nodes.record_reply(A)
-    nodes.record_timeout(A, now)
+    nodes.record_failure(A, now)
     assert nodes.usable_leader(A, now + 10.0) == A
 
 

@@ -117,6 +117,14 @@ def test_later_calls_name_the_cluster(scene: Scene) -> None:
     assert {call.header.cluster_id for call in scene.received("KV_PUT")} == {cluster_id}
 
 
+@scenario(on=MEMORY + RAFT)
+def test_follower_forwards_if_the_address_of_the_leader_leads_elsewhere(scene: Scene) -> None:
+    leader, *followers = scene.proxies
+    leader.lead_to(other := stranger(scene))
+    scene.connect(",".join(proxy.address for proxy in (*followers, leader))).put(scene.key, "v")
+    assert (scene.count_writes(), has_key(other, scene.key)) == (1, False)
+
+
 @scenario("handle")
 def test_call_ends_at_once_if_all_nodes_are_of_another_cluster(scene: Scene) -> None:
     client, other = scene.connect(), stranger(scene)
