@@ -199,15 +199,19 @@ static bool begin_round(kv_store *store, const struct request *request, struct p
 static int call_nodes(kv_store *store, struct request *request)
 {
     struct cluster *cluster = &store->cluster;
-    struct plan plan = {.round_time = FIRST_ROUND, .pause = FIRST_PAUSE};
+    struct plan plan = {.round_time = MAX(FIRST_ROUND, 4 * cluster->latency), .pause = FIRST_PAUSE};
     if (now() >= store->deadline) /* an earlier step took all the time */
         return store_fail(store, KV_UNAVAILABLE, "timed out before the call was sent; raise the timeout");
     for (request->has_node_error = false;;) {
         set_limits(store, request, &plan);
         store->connection.lookup_time = 0;
+        int64_t start = now();
         int code = attempt(store, request);
-        if (plan.round_time == FIRST_ROUND)
+        if (plan.pause == FIRST_PAUSE) /* only in the first round, or the call might never end */
             store->deadline += store->connection.lookup_time;
+        /* With too little time for each attempt, a busy cluster would work only on retries. */
+        if ((code == KV_OK || code == KV_NOT_FOUND) && request->poll_end == 0)
+            cluster->latency = MAX(now() - start - store->connection.lookup_time, cluster->latency / 2);
         if (!is_transient(code) && !is_node_failure(code))
             return code;
 

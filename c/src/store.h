@@ -15,6 +15,7 @@ struct cluster {
     bool is_confirmed; /* it has shown a quorum, so it is not an abandoned cluster */
     bool uses_etcd;
     int64_t adoption_time, refresh_time, refresh_pause;
+    int64_t latency; /* of the slowest recent reply */
     size_t configured_count, node_count;
     size_t current; /* the node for the next attempt */
     size_t last_member;

@@ -72,13 +72,35 @@ def test_short_timeout_leaves_time_for_a_second_node(scene: Scene, fault: str) -
     assert scene.connect(f"{address},{second.address}", timeout=1.2).get(scene.key) == "v"
 
 
+@scenario("handle", on=MEMORY)
+@pytest.mark.timed
+def test_large_put_leaves_time_for_a_second_node(scene: Scene) -> None:
+    first = scene.proxies[0]
+    first.intercept("KV_PUT", first.hang)
+    scene.connect(timeout=1.6).put(scene.key, "v" * 5000)
+
+
+@scenario("watch", on=MEMORY)
+@pytest.mark.timed
+def test_short_watch_leaves_time_for_a_second_node(scene: Scene) -> None:
+    first = scene.proxies[0]
+    is_hung = first.intercept(is_long_poll, first.hang)
+    poll = scene.connect(timeout=0.9).watch(scene.key)
+    while not is_hung.is_set():  # on a busy machine, a poll may end before it gets to wait
+        assert poll(0.1) == []
+
+
 @scenario(on=MEMORY)
 def test_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
     scene.proxies[2].stop()
     scene.proxies[1].stop()
     scene.proxies[0].delays["KV_GET"] = 1.6
-    assert scene.connect().get(scene.key) is None
-    assert len(scene.received("KV_GET")) <= 3
+    client = scene.connect()
+    assert client.get(scene.key) is None
+    assert (attempts := len(scene.received("KV_GET"))) <= 3
+    if scene.has("handle"):  # the next call knows that the cluster is slow
+        assert client.get(scene.key) is None
+        assert len(scene.received("KV_GET")) == attempts + 1
 
 
 @scenario("large", on=MEMORY)
