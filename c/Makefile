@@ -4,7 +4,8 @@
 PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 INCLUDEDIR ?= $(PREFIX)/include
-BUILD ?= build
+# Not from the environment, where the name is common, because `clean` removes this directory.
+BUILD = build
 CFLAGS ?= -O2 -g -Wall -Wextra
 OBJCOPY ?= objcopy
 TIRPC_CFLAGS ?= $(shell pkg-config --cflags libtirpc 2> /dev/null || echo -I/usr/include/tirpc)
@@ -50,10 +51,12 @@ $(BUILD)/kv.h: $(ROOT)../interfaces/kv.x $(BUILD)/flags
 
 # This file changes only if the options do, and everything is then built again.
 $(BUILD)/flags: FORCE
-	@mkdir -p $(BUILD) && echo '$(COMPILE)' | cmp -s - $@ || echo '$(COMPILE)' > $@
+	@mkdir -p $(BUILD) && { echo $(COMPILE) $(LDFLAGS) | cmp -s - $@ || echo $(COMPILE) $(LDFLAGS) > $@; }
 
 # The loader doesn't know most directories, or not until ldconfig has run, so programs get an rpath.
 install: all
+	$(if $(filter-out /%,$(LIBDIR) $(INCLUDEDIR)),$(error cannot install into "$(LIBDIR)" and "$(INCLUDEDIR)"; \
+		pkg-config needs absolute paths without spaces, so write $$HOME instead of ~))
 	install -d "$(DESTDIR)$(INCLUDEDIR)/sunrpc-kv" "$(DESTDIR)$(LIBDIR)/pkgconfig"
 	install -m 644 $(HEADERS) "$(DESTDIR)$(INCLUDEDIR)/sunrpc-kv"
 	install -m 644 $(BUILD)/$(SHARED) $(BUILD)/libsunrpc-kv.a "$(DESTDIR)$(LIBDIR)"

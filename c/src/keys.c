@@ -385,7 +385,7 @@ int kv_store_register(kv_store *store, const void *key, size_t key_size, const v
     if (!is_first)
         store->deadline = now() + MIN(store->timeout, from_ms(ttl_ms) / 2);
     /* The first call reads too, so that a missing right shows at once. */
-    kv_item item;
+    kv_item item = {0};
     void *reply;
     if ((code = get_current(store, key, key_size, &item, &reply)) == KV_OK && !is_first)
         code = renew(store, &item, &operation);

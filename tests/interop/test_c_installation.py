@@ -30,7 +30,7 @@ THUNKS = "-mfunction-return=thunk" * (platform.machine() == "x86_64")
 """Makes gcc emit helpers that the linker merges across files, as it always does for 32-bit x86."""
 
 MAKE = "make -s -j2 -C source/c"
-GCC = f"CC=gcc CFLAGS='-O2 {WARNINGS} {THUNKS}'"
+GCC = f"CC=gcc CFLAGS='-O3 {WARNINGS} {THUNKS}'"
 
 SHARED = "$(pkg-config --cflags --libs sunrpc-kv)"
 STATIC = "$(pkg-config --static --cflags --libs sunrpc-kv)"
@@ -148,6 +148,25 @@ def test_staged_installation_and_its_removal(host: Host) -> None:
     assert not re.search("stage|rpath", host.run("cat stage/usr/lib/pkgconfig/sunrpc-kv.pc"))
     host.run(f"{MAKE} uninstall {options}")
     assert host.files("stage") == set()
+
+
+@pytest.mark.parametrize("option", ["PREFIX=~/.local", "LIBDIR=lib64", "PREFIX=$PWD/a b"])
+def test_directory_that_pkg_config_cannot_use(host: Host, option: str) -> None:
+    output = host.run(f'! {MAKE} install {GCC} PREFIX=$PWD/unused "{option}" 2>&1')
+    assert "absolute paths without spaces" in output
+    host.run("test ! -e unused")
+
+
+def test_clean_ignores_variable_of_environment(host: Host) -> None:
+    host.run("mkdir -p other/c other/work; cp -r source/c/{Makefile,include} other/c")
+    host.run("BUILD=$PWD/other/work make -C other/c clean; test -d other/work")
+
+
+def test_changed_options_are_recorded(host: Host) -> None:
+    """The objects depend on that record."""
+    for option in ("CFLAGS=-DSIZE='(1)'", "LDFLAGS=-Wl,-z,now"):
+        record = host.run(f'{MAKE} BUILD=record "{option}" record/flags; cat source/c/record/flags')
+        assert option.partition("=")[2].replace("'", "") in record
 
 
 def test_clang_builds_it_without_openssl(host: Host) -> None:
