@@ -4,6 +4,7 @@
  */
 
 #include <errno.h>
+#include <fcntl.h>
 #include <linux/sockios.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -35,6 +36,11 @@ int socket_open(struct connection *connection, const void *peer, socklen_t size,
     sa_family_t family;
     memcpy(&family, peer, sizeof family);
     int fd = socket(family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd >= 0 && fd <= STDERR_FILENO) { /* or what the program prints would go to the node as calls */
+        int standard_fd = fd;
+        fd = fcntl(standard_fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+        close(standard_fd);
+    }
     if (fd < 0)
         return errno;
     int error = connect(fd, (const struct sockaddr *) peer, size) == 0 ? 0 : errno;

@@ -44,6 +44,8 @@ static uint64_t file_stamp(const struct security *security)
 /* Take the first error, which is the cause, and leave none for the application's own use of OpenSSL. */
 static const char *take_error(int *reason)
 {
+    if (!OPENSSL_init_crypto(0, NULL))
+        return "OpenSSL has shut down; register your exit handler after you first use OpenSSL";
     unsigned long error = ERR_get_error();
     const char *text = ERR_GET_LIB(error) == ERR_LIB_SYS ? strerror(ERR_GET_REASON(error))
                                                          : ERR_reason_error_string(error);
@@ -70,6 +72,7 @@ static const char *load_files(SSL_CTX *context, const struct security *security)
 
 int tls_load(struct security *security, char problem[TEXT_BYTES])
 {
+    OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT, NULL); /* exit handlers and destructors may still make calls */
     ERR_clear_error();
     uint64_t stamp = file_stamp(security);
     if (security->method == NULL && (security->method = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "kv"))) {
@@ -103,7 +106,7 @@ void tls_unload(struct security *security)
 
 static bool fail_tls(struct connection *connection)
 {
-    int reason;
+    int reason = 0;
     const char *text = take_error(&reason);
     long verdict = connection->tls ? SSL_get_verify_result(connection->tls) : X509_V_OK;
     if (verdict != X509_V_OK)
@@ -132,8 +135,11 @@ bool tls_start(struct connection *connection, const char *host)
     SSL_set_bio(tls, bio, bio);
     SSL_set_hostflags(tls, X509_CHECK_FLAG_NEVER_CHECK_SUBJECT | X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
     const char *name = security->server_name[0] ? security->server_name : host;
-    bool expects_name = X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(tls), name) ||
-                        (SSL_set1_host(tls, name) && SSL_set_tlsext_host_name(tls, name));
+    char ip[64] = ""; /* without a zone, as in fe80::1%eth0 */
+    sscanf(name, "%63[^%]", ip);
+    X509_VERIFY_PARAM *checks = SSL_get0_param(tls);
+    bool expects_name = X509_VERIFY_PARAM_set1_ip_asc(checks, ip) ||
+                        (X509_VERIFY_PARAM_set1_host(checks, name, 0) && SSL_set_tlsext_host_name(tls, name));
     if (!expects_name || SSL_connect(tls) != 1)
         return fail_tls(connection);
     const unsigned char *protocol;
