@@ -12,8 +12,9 @@ TIRPC_CFLAGS ?= $(shell pkg-config --cflags libtirpc 2> /dev/null || echo -I/usr
 # TLS=1 needs OpenSSL, and TLS=0 leaves it out. By default, the library has TLS if OpenSSL is installed.
 TLS ?= $(shell $(CC) $(CPPFLAGS) -E -include openssl/ssl.h - < /dev/null > /dev/null 2>&1 && echo 1)
 
+COMMA := ,
 ROOT := $(dir $(lastword $(MAKEFILE_LIST)))
-HAS_TLS := $(if $(filter-out 0,$(TLS)),1,0)
+HAS_TLS := $(if $(filter-out 0 no off,$(TLS)),1,0)
 VERSION := $(shell n=$$(sed -n 's/^.define KV_STORE_VERSION \([0-9]*\).*/\1/p' $(ROOT)include/kv_store.h); \
 	echo $$((n / 10000)).$$((n / 100 % 100)).$$((n % 100)))
 SHARED = libsunrpc-kv.so.$(VERSION)
@@ -66,8 +67,8 @@ install: all
 		'Description: The C client of the replicated key-value store sunrpc-kv' \
 		'Cflags: -I$${includedir}/sunrpc-kv $(TIRPC_CFLAGS)' 'Libs.private: $(LIBS)' \
 		'Libs: -L$${libdir} $(if $(filter /usr,$(PREFIX)),,-Wl$(COMMA)-rpath$(COMMA)$${libdir} )-lsunrpc-kv' \
-		| install -m 644 /dev/stdin "$(DESTDIR)$(LIBDIR)/pkgconfig/sunrpc-kv.pc"
-COMMA = ,
+		> "$(DESTDIR)$(LIBDIR)/pkgconfig/sunrpc-kv.pc"
+	chmod 644 "$(DESTDIR)$(LIBDIR)/pkgconfig/sunrpc-kv.pc"
 
 uninstall:
 	rm -rf "$(DESTDIR)$(INCLUDEDIR)/sunrpc-kv"

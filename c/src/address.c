@@ -9,6 +9,8 @@
 bool address_parse(struct address *address, const char *text, size_t size)
 {
     *address = (struct address) {.peer_count = 1};
+    while (size > 0 && text[size - 1] == ' ')
+        size--;
     if (size >= sizeof address->text)
         return false;
     text = memcpy(address->text, text, size);

@@ -164,7 +164,7 @@ def test_invalid_servers(driver: Path, servers: str) -> None:
 
 
 def test_valid_servers(driver: Path) -> None:
-    servers = "h, h:65535,[::1],[::1]:1,tcp://h:1,unix:///s," + "/" * 107 + ",h" * 57 + ","
+    servers = "h, h:65535 ,[::1],[::1]:1,tcp://h:1,unix:///s," + "/" * 107 + ",h" * 57 + ","
     assert open_error(driver, servers) == ""
 
 
