@@ -89,18 +89,24 @@ class Client(Worker):
         super().__init__(cluster.servers)
         self._cluster = cluster
         self.sent = self.acknowledged = self.replicated = self.revision = 0
+        self._stores: dict[bytes, kvstore.Store] = {}
+
+    def reconnect(self) -> None:
+        """End a call that waits for addresses that are gone, instead of waiting for its timeout."""
+        for store in self._stores.values():
+            store.close()
 
     def work(self) -> None:
         while not self._stopped.is_set():
             with ExitStack() as stack:
-                stores = {
+                self._stores = {
                     namespace: stack.enter_context(
                         kvstore.connect(self._cluster.servers, timeout=TIMEOUT, namespace=namespace)
                     )
                     for namespace in NAMESPACES
                 }
                 try:
-                    self._work(stores)
+                    self._work(self._stores)
                 except KvError:  # there is no majority, or all members have new addresses
                     continue
 
@@ -466,6 +472,7 @@ def replaced(scenario: Scenario) -> Iterator[None]:
     for node in tuple(scenario.cluster.nodes):
         scenario.replace(node)
     scenario.isolated_node = scenario.cluster.followers()[0]
+    scenario.client.reconnect()  # it may not have refreshed its members in time
     scenario.client.wait_for_progress()
     yield
 
