@@ -174,7 +174,7 @@ int kv_store_put_if(kv_store *store, const void *key, size_t key_size, uint64_t 
 /* Delete a key, or return KV_NOT_FOUND if it does not exist. */
 int kv_store_delete(kv_store *store, const void *key, size_t key_size);
 
-/* Delete a key if its revision is `if_revision`. If it has another, or is gone, return KV_CONFLICT. */
+/* Delete a key if its revision is `if_revision`, or else return KV_CONFLICT. A missing key's is 0. */
 int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64_t if_revision);
 
 /*

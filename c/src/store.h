@@ -9,7 +9,7 @@
 
 enum { NODES_MAX = 2 * KV_NODES_MAX + 1 }; /* configured ones, members, and a former member in use */
 
-/* What this store knows about its cluster. */
+/* The cluster's identity and nodes, as far as this store knows them. */
 struct cluster {
     uint64_t id;       /* 0 until a reply has data, or shows that there is a leader */
     bool is_confirmed; /* it has shown a quorum, so it is not an abandoned cluster */

@@ -18,7 +18,7 @@ from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer
 
 LAST_FRAGMENT = 1 << 31
 ACCEPTED = struct.pack(">5I", 1, 0, 0, 0, 0)
-"""What follows the xid in a successful reply, up to the result."""
+"""The header of a successful RPC reply, without its xid."""
 
 
 class Operations:

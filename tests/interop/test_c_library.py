@@ -1,4 +1,4 @@
-"""What only the C library must do, under the sanitizers if this machine has them.
+"""Behaviour that is specific to the C library, under the sanitizers if this machine has them.
 
 The rules that it shares with the other clients are in tests/kvstore/contract/clients.
 """
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 import kvstore
 from kvstore._generated import kv
 from tests.docs.pages import TIMEOUT, run
-from tests.interop.c_library import LIBRARY, CLibrary, build_library
+from tests.interop.c_library import LIBRARY, CLibrary
 from tests.interop.c_store import KV_BAD_REPLY, KV_CONFLICT, CStore, Result, build_driver, connect
 from tests.kvstore.cli.scripted_server import HEADER, item, range_result, serving, status_fields
 from tests.kvstore.client.fake_cluster import Cluster
@@ -29,11 +29,6 @@ from tests.kvstore.contract.clients.proxy import Proxy
 from tests.support.environment.ports import free_ports
 
 HOUR_MS = 3_600_000
-
-
-@pytest.fixture(scope="module")
-def library(tmp_path_factory: pytest.TempPathFactory) -> CLibrary:
-    return build_library(tmp_path_factory)
 
 
 @pytest.fixture(scope="module")

@@ -41,7 +41,7 @@ OPERATIONS: dict[str, set[str]] = {
     "c": _LIBRARY,
     "kvctl": {"tls"},
 }
-"""What each client has besides get and put. A scenario runs for all that have what it needs.
+"""Each client's operations besides get and put. A scenario skips a client that lacks one it needs.
 
 A "handle" keeps state between calls, and "large" values don't fit on a command line. Locks, range
 deletes and the local clock of a lease exist only in Python, and are tested in tests/kvstore/client.
@@ -94,7 +94,10 @@ Poll = Callable[[float], list[Entry]]
 
 
 class Client:
-    """The operations. Keys and values are text, in which each character stands for a byte."""
+    """The operations, of which a subclass implements those in `OPERATIONS`.
+
+    Keys and values are text, in which each character stands for a byte.
+    """
 
     def get(self, key: str) -> str | None:
         raise NotImplementedError

@@ -41,7 +41,7 @@ _ports_lock = threading.Lock()
 
 
 class Stage:
-    """What the clients of one scenario share. In memory, `engine` is None."""
+    """The state that all clients of one scenario share. In memory, `engine` is None."""
 
     def __init__(self, engine: RealEngine | None, paths: pytest.TempPathFactory) -> None:
         self.engine, self._paths = engine, paths
