@@ -9,7 +9,8 @@
  *     free(reply);
  *
  * Zero the arguments that you don't set. Of their header, the library uses only the consistency, the
- * minimum revision, the maximum age, the trace id and the extensions; the rest comes from the store.
+ * minimum revision, the maximum age, the trace id and the extensions; the rest comes from the store. A
+ * header that names another cluster or namespace gets KV_INVALID.
  *
  * The reply is one block, in which a NUL follows each key and value. It also carries the details of an
  * error that a node has decided, such as KV_COMPACTED, and is NULL after other errors. So always free it.

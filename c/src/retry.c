@@ -353,6 +353,16 @@ int store_call(kv_store *store, unsigned procedure, const void *arguments, void 
     return code;
 }
 
+/* Return whether a caller's header names no other cluster or namespace than the store's. */
+static bool is_for_store(const kv_store *store, const kv_request_header *header)
+{
+    const char *name = header->name_space.name_space_val;
+    u_int size = header->name_space.name_space_len;
+    return (header->cluster_id == 0 || header->cluster_id == store->cluster.id) &&
+           (size == 0 || (name != NULL && size == strlen(store->name_space) &&
+                          memcmp(name, store->name_space, size) == 0));
+}
+
 int kv_store_call(kv_store *store, unsigned procedure, const void *arguments, void **reply)
 {
     if (reply != NULL)
@@ -360,5 +370,8 @@ int kv_store_call(kv_store *store, unsigned procedure, const void *arguments, vo
     int code = store_begin(store, arguments != NULL && reply != NULL);
     if (code == KV_OK && (procedure == 0 || procedure >= sizeof PROCEDURES / sizeof *PROCEDURES))
         code = store_fail(store, KV_INVALID, "procedure %u is not in this library; upgrade it", procedure);
+    if (code == KV_OK && !is_for_store(store, arguments))
+        code = store_fail(store, KV_INVALID, "the header names another cluster or namespace; set those "
+                          "as options of kv_store_open");
     return code == KV_OK ? store_call(store, procedure, arguments, reply) : code;
 }

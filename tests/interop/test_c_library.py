@@ -132,6 +132,11 @@ def test_bad_arguments_leave_the_store_usable(client: CStore) -> None:
     assert client.call("list", b"") == Result()
 
 
+def test_header_may_repeat_the_namespace(driver: Path, cluster: Cluster) -> None:
+    with connect(driver, cluster.servers, name_space="shop") as client:
+        assert client.call("status") == Result()
+
+
 def test_null_store_fails_with_the_reason(driver: Path) -> None:
     with connect(driver, "a b") as client:
         assert client.call("misuse").output == ""

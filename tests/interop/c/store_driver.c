@@ -156,7 +156,9 @@ static int poll_events(uint64_t revision)
 static int ask_status(void)
 {
     kv_status_reply *reply;
-    int code = kv_store_call_status(store, &(kv_status_args) {0}, &reply);
+    char *name_space = (char *) (options.name_space ? options.name_space : ""); /* it may be repeated */
+    kv_status_args arguments = {.header.name_space = {strlen(name_space), name_space}};
+    int code = kv_store_call_status(store, &arguments, &reply);
     free(reply);
     return code;
 }
@@ -196,6 +198,8 @@ static int misuse(void)
     REJECTS(kv_store_call(store, 1000, &(kv_status_args) {0}, &reply));
     REJECTS(kv_store_call(store, KV_STATUS, NULL, &reply));
     REJECTS(kv_store_call_status(store, &(kv_status_args) {0}, NULL));
+    REJECTS(kv_store_call(store, KV_STATUS, &(kv_status_args) {.header.cluster_id = 1}, &reply));
+    REJECTS(kv_store_call(store, KV_STATUS, &((kv_status_args) {.header.name_space = {1, "x"}}), &reply));
     kv_store_require_revision(store, 0);
     assert(kv_store_miss_reason(store) != NULL);
     return KV_OK;
