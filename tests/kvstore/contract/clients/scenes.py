@@ -189,7 +189,7 @@ class Scene(ExitStack):
         return sorted(calls, key=lambda call: call.arrival_time)
 
     def stop_all(self) -> None:
-        for proxy in self.proxies:
+        for proxy in reversed(self.proxies):  # or a client could flee from the first to the second
             proxy.stop()
 
     def start_all(self) -> None:

@@ -168,14 +168,15 @@ def test_write_without_a_reply_may_have_happened(scene: Scene, outage: str) -> N
             else:
                 (proxy.stop if outage == "dead" else proxy.hang)()
 
-    has_begun = scene.proxies[0].intercept("KV_PUT", begin_outage, lose="reply")
+    # At every node, because a retry can arrive before the outage has reached them all.
+    losses = [proxy.intercept("KV_PUT", begin_outage, lose="reply") for proxy in scene.proxies]
     for timeout in (0.7, 10):  # on a busy machine, the first may end before the put is sent
         client = scene.connect(timeout=timeout)
         with pytest.raises(ClientError) as excinfo:
             client.put(scene.key, "v")
         if scene.received("KV_PUT"):
             break
-    assert has_begun.wait(PATIENCE)
+    wait_until(lambda: any(loss.is_set() for loss in losses))
     with fails(OUTAGE, may_have_happened=True):
         raise excinfo.value
 
