@@ -5,7 +5,7 @@ import signal
 
 def _prepare_process() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    from rpcgen_py.cmdline import leave_process_1
+    from _sunrpc_stdlib.cmdline import leave_process_1
 
     leave_process_1()
 

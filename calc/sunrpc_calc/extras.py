@@ -12,8 +12,11 @@ from typing import Any
 
 import ipc_suite
 import rpcgen_py
-from rpcgen_py import AuthNone, AuthSys, Identity, cmdline
+from _sunrpc_stdlib import cmdline
+from rpcgen_py import AuthNone, AuthSys, Identity
 from rpcgen_py.errors import AuthStat, RpcError
+from rpcgen_py.lowlevel import KEY_FILE, PROTECTIONS
+from rpcgen_py.security_arguments import add_client_tls, add_server_tls, client_tls, server_tls
 
 from .client import calculate
 from .service import Calculator1, Calculator2
@@ -32,7 +35,7 @@ def extend_server(parser: cmdline.OneLineErrorParser, run: Callable[..., None]) 
         "calc-server --transport=fifo",
     )
     auth = parser.options()["--auth"]
-    auth.choices = ("none", "sys", *cmdline.PROTECTIONS, "dh")
+    auth.choices = ("none", "sys", *PROTECTIONS, "dh")
     auth.help = (
         "credentials required for every call. sys: a user id; krb5: a Kerberos ticket; krb5i: "
         "also integrity checks; krb5p: also encryption; dh: a netname (default: sys with "
@@ -48,9 +51,9 @@ def extend_server(parser: cmdline.OneLineErrorParser, run: Callable[..., None]) 
         "--keytab",
         metavar="FILE",
         default="",
-        help=f"the server's keys (default: $KRB5_KTNAME; with --auth=dh, {cmdline.KEY_FILE})",
+        help=f"the server's keys (default: $KRB5_KTNAME; with --auth=dh, {KEY_FILE})",
     )
-    cmdline.add_server_tls(parser)
+    add_server_tls(parser)
     parser.add_argument(
         "--transport",
         choices=CHANNELS,
@@ -66,15 +69,15 @@ def _run_server(run: Callable[..., None], options: Namespace, **settings: Any) -
     if options.transport:
         _serve_channel(options.transport, **settings)
         return
-    if protection := cmdline.PROTECTIONS.get(options.auth):
+    if protection := PROTECTIONS.get(options.auth):
         kerberos = rpcgen_py.KerberosServer(keytab=options.keytab, protection=protection)
         settings["flavors"] = [*rpcgen_py.default_flavors(), kerberos]
         settings["auth_name"] = f"Kerberos, {options.auth}"
     elif options.auth == "dh":
-        dh = rpcgen_py.DhServer(options.keytab or cmdline.KEY_FILE)
+        dh = rpcgen_py.DhServer(options.keytab or KEY_FILE)
         settings["flavors"] = [*rpcgen_py.default_flavors(), dh]
         settings["auth_name"] = "AUTH_DH"
-    run(options, tls=cmdline.server_tls(options), **settings)
+    run(options, tls=server_tls(options), **settings)
 
 
 def _authorize(allowed: list[str] | None, caller: Identity, _procedure: object) -> bool | AuthStat:
@@ -116,12 +119,12 @@ def extend_client(parser: cmdline.OneLineErrorParser, run: Callable[..., int]) -
         "calc-client --transport=fifo add 5 3",
     )
     parser.options()["--transport"].choices = ("tcp", "udp", *CHANNELS)
-    cmdline.add_client_tls(parser, env_prefix="CALC")  # defaults come from CALC_TLS_CA and the like
+    add_client_tls(parser, env_prefix="CALC")  # defaults come from CALC_TLS_CA and the like
 
 
 def _run_client(run: Callable[..., int], options: Namespace, auth: object) -> int:
     if options.transport not in CHANNELS:
-        return run(options, auth=auth, tls=cmdline.client_tls(options))
+        return run(options, auth=auth, tls=client_tls(options))
     if options.host != "localhost" or not isinstance(auth, AuthNone | AuthSys):
         raise ValueError("this --transport works only with localhost, and with --auth=sys or none")
     try:

@@ -8,7 +8,7 @@ from functools import partial, wraps
 from threading import get_ident
 from typing import TYPE_CHECKING, Generic, NoReturn, ParamSpec, TypeVar
 
-from rpcgen_py.guards.unentered import Unentered
+from _sunrpc_stdlib.guards.unentered import Unentered
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

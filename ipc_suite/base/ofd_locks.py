@@ -25,7 +25,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 from weakref import WeakSet
 
-from rpcgen_py.forks import notice_fork, on_fork
+from _sunrpc_stdlib.forks import notice_fork, on_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import cycle
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
+from _sunrpc_stdlib.guards.options import check_flag
 from ipc_suite.base.lock_context import AsyncBlocks, FairLockContext, calling_frame
 from ipc_suite.base.named_object import NamedObject, display_name
 from ipc_suite.base.pickling import PickledByName
@@ -24,7 +25,6 @@ from ipc_suite.locks.mutex import (
     held_locks,
 )
 from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
-from rpcgen_py.guards.options import check_flag
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

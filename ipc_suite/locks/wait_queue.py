@@ -18,6 +18,7 @@ import time
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
+from _sunrpc_stdlib.forks import notice_fork
 from ipc_suite.base import futex
 from ipc_suite.base.timeouts import normalize_timeout
 from ipc_suite.errors import ClosedError, IpcTimeout
@@ -27,7 +28,6 @@ from ipc_suite.locks.mutex import (
     RobustLock,
     this_process,
 )
-from rpcgen_py.forks import notice_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator

@@ -7,8 +7,8 @@ import re
 from argparse import SUPPRESS, ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from _sunrpc_stdlib.cmdline import OneLineErrorParser, did_you_mean, flag
 from kvstore.config import KVD_PREFIX
-from rpcgen_py.cmdline import OneLineErrorParser, did_you_mean, flag
 
 if TYPE_CHECKING:
     from argparse import Action

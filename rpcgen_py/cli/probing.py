@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 from time import perf_counter, sleep
 from typing import TYPE_CHECKING, Any, Final
 
-from rpcgen_py.cmdline.progress_line import progress
+from _sunrpc_stdlib.cmdline.progress_line import progress
 from rpcgen_py.runtime.errors import (
     BadReplyError,
     CallRejectedError,

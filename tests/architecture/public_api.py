@@ -29,7 +29,7 @@ from tests.support.environment.ipc_packages import needs_sysv_ipc
 
 _PAGE = (Path(__file__).parents[2] / "docs/api.md").read_text()
 MODULES = sorted(re.findall(r"^\| `([\w.]+)` \|", _PAGE, re.MULTILINE))
-INTERNAL_MODULES = {"rpcgen_py.cmdline", "rpcgen_py.lowlevel"}
+INTERNAL_MODULES = {"_sunrpc_stdlib.cmdline", "rpcgen_py.lowlevel"}
 """The modules that have `__all__`, but only for our own packages."""
 
 RETURNED_CLASSES = (

@@ -1,4 +1,4 @@
-"""The rule that only `rpcgen_py.forks` resets a forked child."""
+"""The rule that only `_sunrpc_stdlib.forks` resets a forked child."""
 
 import pytest
 
@@ -12,5 +12,5 @@ def test_only_forks_has_a_hook_for_the_child() -> None:
     paths = [path for name in DIRECTORIES for path in (PROJECT / name).rglob("*.py")]
     users = [path for path in paths if b"after_in_child" in path.read_bytes()]
     # This hook unblocks the signals that its partner has blocked, and a fork in C runs neither.
-    users.remove(PROJECT / "rpcgen_py" / "runtime" / "process" / "stop_signals.py")
-    assert users == [PROJECT / "rpcgen_py" / "forks.py"]
+    users.remove(PROJECT / "_sunrpc_stdlib" / "stop_signals.py")
+    assert users == [PROJECT / "_sunrpc_stdlib" / "forks.py"]

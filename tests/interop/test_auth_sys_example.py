@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from _sunrpc_stdlib.rate_limited_log import BURST
 from rpcgen_py import AUTH_SYS, AuthNone, AuthSys, connect, load
 from rpcgen_py.errors import AuthError, AuthStat
-from rpcgen_py.runtime.process.rate_limited_log import BURST
 from tests.interop.c_programs import PROJECT, require_tools
 from tests.kvstore.cluster import OPTIONS, started
 from tests.support.environment.network_namespaces import first_line

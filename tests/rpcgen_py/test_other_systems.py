@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from _sunrpc_stdlib.cmdline.command_group import is_closed_pipe
 from rpcgen_py import AsyncServer, Context, Server, connect
 from rpcgen_py.cli.main import main
-from rpcgen_py.cmdline.command_group import is_closed_pipe
 from tests.platforms.other_systems import System
 from tests.support.environment.network_namespaces import run_in_process
 

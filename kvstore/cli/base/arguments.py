@@ -8,17 +8,11 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NoReturn, Self
 
+from _sunrpc_stdlib.cmdline import OneLineErrorParser, add_option, digits_in, output_path, seconds
 from kvstore.cli import DEFAULT_SERVER
 from kvstore.cli.base.exit_codes import ExitCode, convert_os_errors
 from kvstore.errors import InvalidRequestError
-from rpcgen_py.cmdline import (
-    OneLineErrorParser,
-    add_client_tls,
-    add_option,
-    digits_in,
-    output_path,
-    seconds,
-)
+from rpcgen_py.security_arguments import add_client_tls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Mapping, Sequence

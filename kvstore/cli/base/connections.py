@@ -9,10 +9,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
+from _sunrpc_stdlib.cmdline import add_option
 from kvstore.cli.base.exit_codes import ExitCode, describe_error, exit_code_for
 from kvstore.cli.base.output import print_message
 from kvstore.errors import InvalidRequestError, KvError, NodeUnreachableError, PermissionDeniedError
-from rpcgen_py.cmdline import add_option, client_tls
+from rpcgen_py.security_arguments import client_tls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

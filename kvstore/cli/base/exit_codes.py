@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
+from _sunrpc_stdlib.cmdline import cell
 from kvstore import errors
 from kvstore.cli.base.output import format_lease_id, print_message
-from rpcgen_py.cmdline import cell
 
 if TYPE_CHECKING:
     import argparse

@@ -11,6 +11,7 @@ from shlex import quote
 from textwrap import fill
 from typing import TYPE_CHECKING, Any, Final
 
+from _sunrpc_stdlib.cmdline import add_option, digits_in, output_path
 from kvstore.cli.base.arguments import (
     add_yes_option,
     checked_output_path,
@@ -33,7 +34,6 @@ from kvstore.client.base.members import is_local
 from kvstore.local_cluster.directory import ClusterDirectory, default_directory, select_nodes
 from kvstore.local_cluster.errors import ClusterError, ClusterMismatchError
 from rpcgen_py import parse_address
-from rpcgen_py.cmdline import add_option, digits_in, output_path
 
 assert sys.platform == "linux"  # noqa: S101 (for mypy; `main` imports this only on Linux)
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from _sunrpc_stdlib.cmdline import add_option, cell, seconds, seconds_or_zero
 from kvstore.cli.base.arguments import environment_default, lease_id
 from kvstore.cli.base.connections import open_store, open_store_as_operator
 from kvstore.cli.base.exit_codes import ExitCode, interruptible, print_failure
@@ -29,7 +30,6 @@ from kvstore.errors import (
     PermissionDeniedError,
 )
 from kvstore.json_fields import as_json
-from rpcgen_py.cmdline import add_option, cell, seconds, seconds_or_zero
 
 if TYPE_CHECKING:
     import argparse

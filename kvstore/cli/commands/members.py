@@ -6,6 +6,7 @@ import shlex
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
+from _sunrpc_stdlib.cmdline import add_option
 from kvstore.addresses import is_loopback
 from kvstore.cli.base.arguments import number, positive
 from kvstore.cli.base.connections import open_admin
@@ -16,7 +17,7 @@ from kvstore.cli.base.output import (
     write_line,
 )
 from kvstore.cli.commands.nodes import member_as_json
-from rpcgen_py.cmdline import add_option, client_tls
+from rpcgen_py.security_arguments import client_tls
 
 if TYPE_CHECKING:
     import argparse

@@ -10,6 +10,7 @@ from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from _sunrpc_stdlib.cmdline import add_option, cell
 from kvstore._generated import kv
 from kvstore.cli.base.arguments import add_revision_option
 from kvstore.cli.base.connections import (
@@ -48,7 +49,7 @@ from kvstore.errors import (
     UnavailableError,
 )
 from kvstore.json_fields import ROLES, write_rate_fields
-from rpcgen_py.cmdline import add_option, cell, client_tls
+from rpcgen_py.security_arguments import client_tls
 
 if TYPE_CHECKING:
     import argparse

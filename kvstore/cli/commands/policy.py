@@ -15,6 +15,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from _sunrpc_stdlib.cmdline import add_option, cell
 from kvstore.cli.base.arguments import OneOf
 from kvstore.cli.base.connections import open_admin, open_admin_as_user
 from kvstore.cli.base.data_files import ImportFileError, PolicyStatus, read_file
@@ -40,7 +41,6 @@ from kvstore.service.policy import (
 )
 from kvstore.service.procedures import single_key_range
 from rpcgen_py import Identity, Peer, ProcessCredentials
-from rpcgen_py.cmdline import add_option, cell
 
 assert sys.platform != "win32"  # noqa: S101 (for mypy; `main` does not import this on Windows)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from rpcgen_py.guards.unentered import Unentered
+from _sunrpc_stdlib.guards.unentered import Unentered
 
 _ADVICE: Final = {
     "connect with kvstore.connect('HOST:PORT')": "Client Etcd3Client KazooClient Redis StrictRedis",

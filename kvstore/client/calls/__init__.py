@@ -9,8 +9,8 @@ Unlike an `import` in a method, that lets `__del__` make a last write while Pyth
 
 from typing import TYPE_CHECKING
 
+from _sunrpc_stdlib.lazy_names import export_lazily
 from kvstore._generated.public_names import PUBLIC_NAMES
-from rpcgen_py.lazy_names import export_lazily
 
 if TYPE_CHECKING:
     from kvstore.client.calls import batch_reads as batch_reads

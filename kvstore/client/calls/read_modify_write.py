@@ -12,13 +12,13 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakValueDictionary, ref
 
+from _sunrpc_stdlib.guards.callbacks import checked_callback
+from _sunrpc_stdlib.guards.deletion import new_value
 from kvstore.client.base import validation
 from kvstore.client.base.flow import Sleep
 from kvstore.client.base.members import unseeded_random
 from kvstore.client.calls.call_queues import CHECK_INTERVAL
 from kvstore.errors import DeadlineExceededError, InvalidRequestError
-from rpcgen_py.guards.callbacks import checked_callback
-from rpcgen_py.guards.deletion import new_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -12,9 +12,9 @@ import operator
 import re
 from typing import TYPE_CHECKING, Final
 
+from _sunrpc_stdlib.pickling import PicklableError
 from rpcgen_py.compiler.syntax import ast
 from rpcgen_py.compiler.syntax.lexer import Cursor, ParseError
-from rpcgen_py.pickling import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

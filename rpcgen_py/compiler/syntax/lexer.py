@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
+from _sunrpc_stdlib.pickling import PicklableError
 from rpcgen_py.compiler.source import Position
-from rpcgen_py.pickling import PicklableError
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence

@@ -13,7 +13,7 @@ from enum import Enum
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
+from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.protocol.server_core import Call
 from rpcgen_py.runtime.wire.record_marking import RecordError
 

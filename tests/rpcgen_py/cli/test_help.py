@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 import rpcgen_py
+from _sunrpc_stdlib.cmdline.command_group import CommandGroup
 from ipc_suite.cli.main import PROGRAM as IPC_SUITE
 from kvstore.cli.main import PROGRAM as KVCTL
 from kvstore.server import options as kvd
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY
 from rpcgen_py.cli.main import main
-from rpcgen_py.cmdline.command_group import CommandGroup
 from sunrpc_calc import server_command as calc_server
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from rpcgen_py.runtime.process.rate_limited_log import RateLimitFilter
+from _sunrpc_stdlib.rate_limited_log import RateLimitFilter
 from tests.rpcgen_py.runtime.transport import harness
 from tests.rpcgen_py.runtime.transport.harness import CLIENTS, SERVERS, Connecting, Serving, run
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
+from _sunrpc_stdlib.cleanup import run_cleanup
 from kvstore._generated import command as commands
 from kvstore._generated import kv
 from kvstore.client.calls import read_modify_write
@@ -33,7 +34,6 @@ from kvstore.service.in_process_calls import pass_result
 from kvstore.service.kv_service import KvService
 from rpcgen_py import DeferredReply, Identity, Peer
 from rpcgen_py.errors import ConnectError, NotSentError, ReplyError, ReplyTimeout
-from rpcgen_py.lowlevel import run_cleanup
 from tests.simulation.nodes import NodeMember
 from tests.simulation.programs.virtual_loop import VirtualLoop
 from tests.simulation.world import MS, SECOND, Activity

@@ -6,7 +6,16 @@ import shutil
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[3]
-DIRECTORIES = ("LICENSES", "calc", "deploy", "interfaces", "ipc_suite", "kvstore", "rpcgen_py")
+DIRECTORIES = (
+    "LICENSES",
+    "calc",
+    "deploy",
+    "interfaces",
+    "ipc_suite",
+    "kvstore",
+    "rpcgen_py",
+    "_sunrpc_stdlib",
+)
 FILES = ("LICENSE", "NOTICE", "README.md", "pyproject.toml")
 
 

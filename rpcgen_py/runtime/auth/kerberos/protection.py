@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from rpcgen_py.requirements import install_command
+from _sunrpc_stdlib.requirements import install_command
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor
 from rpcgen_py.runtime._generated.rpcsec_gss import rpc_gss_proc, rpc_gss_service
 from rpcgen_py.runtime.errors import XdrError

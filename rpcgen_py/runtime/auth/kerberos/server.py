@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime._generated.rpcsec_gss import (
     RPCSEC_GSS_MAXSEQ,
     RPCSEC_GSS_VERS_1,
@@ -41,7 +42,6 @@ from rpcgen_py.runtime.auth.kerberos.protection import (
 )
 from rpcgen_py.runtime.auth.sequence_window import SequenceWindow
 from rpcgen_py.runtime.errors import AuthError, AuthStat, CredentialsError, XdrError
-from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.programs.context import Identity
 from rpcgen_py.runtime.wire.message import read_auth
 from rpcgen_py.runtime.wire.precomputed_headers import EMPTY_AUTH, SUCCESS

@@ -7,7 +7,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
-from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
+from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.client_options import ClientSockets
 from rpcgen_py.runtime.transport.happy_eyeballs import connect_with
 from rpcgen_py.runtime.transport.sockets import peer_of, resolve_with

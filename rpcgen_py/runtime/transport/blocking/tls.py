@@ -13,7 +13,7 @@ import threading
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from rpcgen_py.runtime.process.rate_limited_log import rate_limited_logger
+from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls, start_server_tls
 from rpcgen_py.runtime.transport.sockets import (
     DONT_WAIT,

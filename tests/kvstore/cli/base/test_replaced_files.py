@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from _sunrpc_stdlib.cmdline.atomic_write import atomic_write, check_replaceable
 from ipc_suite.storage.mapped_database import MappedDatabase
 from kvstore.cli.commands.export import open_output
 from kvstore.errors import InvalidRequestError
 from kvstore.local_cluster.cluster_file import CLUSTER_FILE, write_ports
 from kvstore.repair.saved_snapshot import replace_file
 from rpcgen_py.cli.main import main
-from rpcgen_py.cmdline.atomic_write import atomic_write, check_replaceable
 from tests.support.environment.file_access import DEFAULT_ACL, access_of, grant_read, restrict
 from tests.support.environment.other_users import stranger
 from tests.support.environment.source_tree import PROJECT

@@ -13,8 +13,8 @@ import sys
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from rpcgen_py.cmdline.argument_types import resolve_output
-from rpcgen_py.guards.probes import is_file
+from _sunrpc_stdlib.cmdline.argument_types import resolve_output
+from _sunrpc_stdlib.guards.probes import is_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

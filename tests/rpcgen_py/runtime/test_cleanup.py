@@ -7,8 +7,8 @@ import socket
 
 import pytest
 
+from _sunrpc_stdlib.cleanup import run_cleanup
 from rpcgen_py import AsyncServer, connect_async
-from rpcgen_py.lowlevel import run_cleanup
 from tests.rpcgen_py.runtime.transport.harness import TCP
 from tests.rpcgen_py.runtime.transport.service import ECHO, AsyncService
 

@@ -10,9 +10,9 @@ from unittest.mock import patch
 
 import pytest
 
+from _sunrpc_stdlib.rate_limited_log import BURST, RateLimitFilter
 from rpcgen_py import connect, load
 from rpcgen_py.runtime.errors import GarbageArgumentsError
-from rpcgen_py.runtime.process.rate_limited_log import BURST, RateLimitFilter
 from rpcgen_py.runtime.protocol import server_core
 from rpcgen_py.runtime.xdr.interpreter import explain
 from tests.rpcgen_py.runtime.transport.harness import hosting

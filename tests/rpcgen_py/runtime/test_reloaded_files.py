@@ -12,9 +12,9 @@ import pytest
 
 from rpcgen_py import TlsOptions
 from rpcgen_py.lowlevel import TlsContexts
+from rpcgen_py.runtime import reloaded_files
 from rpcgen_py.runtime.auth.dh.keys import DhKeys, add_new_key
-from rpcgen_py.runtime.process import reloaded_files
-from rpcgen_py.runtime.process.reloaded_files import ReloadedFiles
+from rpcgen_py.runtime.reloaded_files import ReloadedFiles
 from tests.support.environment.certificates import authority
 from tests.support.environment.other_users import stranger
 from tests.support.plugins.machine import NOBODY

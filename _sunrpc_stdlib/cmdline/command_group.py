@@ -16,13 +16,13 @@ from io import TextIOWrapper
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-from rpcgen_py.requirements import system_name
+from _sunrpc_stdlib.requirements import system_name
 
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Mapping, Sequence
 
-    from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+    from _sunrpc_stdlib.cmdline.argument_parser import OneLineErrorParser
 
 _Parser = TypeVar("_Parser", bound="OneLineErrorParser")
 
@@ -117,7 +117,7 @@ class CommandGroup(NamedTuple):
         """Return a parser for the command line `words`, or for all subcommands."""
         from argparse import RawDescriptionHelpFormatter
 
-        from rpcgen_py.cmdline.argument_parser import OneLineErrorParser
+        from _sunrpc_stdlib.cmdline.argument_parser import OneLineErrorParser
 
         parser = OneLineErrorParser(prog=self.name, version=True, description=self.description)
         parser.examples = self.examples
@@ -132,7 +132,7 @@ class CommandGroup(NamedTuple):
         Only those that the command line `words` may run are imported, because importing all of
         them can take longer than running one. If `words` is None, all are imported.
         """
-        from rpcgen_py.cmdline.argument_parser import COMPLETE
+        from _sunrpc_stdlib.cmdline.argument_parser import COMPLETE
 
         if words and words[0] not in {"help", COMPLETE} and not words[0].startswith("-"):
             words = words[:1]  # the other words are its arguments
@@ -158,7 +158,7 @@ class CommandGroup(NamedTuple):
 
     def format_help(self) -> str:
         """Return the help, which lists the subcommands. To be fast, it does not use a parser."""
-        from rpcgen_py.cmdline.argument_parser import as_module_command
+        from _sunrpc_stdlib.cmdline.argument_parser import as_module_command
 
         hint = f"Run '{self.name} COMMAND --help' for the arguments and options of a command."
         lines = ["", hint, "", "examples:", *(f"  {example}" for example in self.examples)]
@@ -166,7 +166,7 @@ class CommandGroup(NamedTuple):
 
     def format_commands(self, usage: str = "COMMAND [ARGUMENT...]") -> str:
         """Return the beginning of the help: the usage, the description, and the subcommands."""
-        from rpcgen_py.cmdline.argument_parser import as_module_command
+        from _sunrpc_stdlib.cmdline.argument_parser import as_module_command
 
         width = max(map(len, self.commands))
         lines = [f"usage: {self.name} {usage}", "", self.description]

@@ -11,7 +11,7 @@ import sys
 from argparse import ArgumentTypeError
 from typing import TYPE_CHECKING, Final
 
-from rpcgen_py.guards.probes import exists, is_file
+from _sunrpc_stdlib.guards.probes import exists, is_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,7 +10,7 @@ import ctypes, os, sys, threading, time
 
 if sys.argv[1] == "pid":
     sys.platform = "darwin"
-from rpcgen_py import forks
+from _sunrpc_stdlib import forks
 fork = os.fork if sys.argv[2] == "python" else ctypes.PyDLL(None).fork
 steps = []
 

@@ -1,0 +1,23 @@
+"""Private: what the packages of sunrpc-kv need and Python's standard library lacks.
+
+Nothing here knows about RPC or imports our other packages, and any release may change it.
+
+For libraries:
+
+- `guards`: checks that refuse certain mistakes, such as `strict="false"`
+- `lazy_names`: public names that are imported on first use
+- `pickling`: exceptions that can cross processes
+- `forks`: detection of forks, even of those that a server makes in C
+- `threads`: daemon threads, and waits that signals cannot break
+- `uwsgi`: checks of whether that web server lets threads run
+- `cleanup`: asyncio cleanup that survives cancellation
+
+For commands and servers:
+
+- `cmdline`: argument parsers, subcommands and output
+- `requirements`: messages about missing packages and unsupported systems
+- `stop_signals`: Ctrl-C and SIGTERM as requests to stop
+- `rate_limited_log`: loggers that a peer cannot flood
+- `server_output`: messages that a server may lose without harm
+- `mounted_secrets`: key files that Docker or Kubernetes provides
+"""

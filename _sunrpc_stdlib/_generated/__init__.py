@@ -1,0 +1,1 @@
+"""Output of tools/generate_names.py; regenerated and compared by the tests."""

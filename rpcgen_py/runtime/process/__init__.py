@@ -1,1 +1,0 @@
-"""Process-wide support: stop signals, cleanup after cancellation, output and reloaded files."""
