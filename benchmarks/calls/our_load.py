@@ -14,7 +14,7 @@ from sunrpc_calc._generated.calc import CALC_V1AsyncClient, CALC_V1Client, opera
 
 def _call(address: str, calls: int, protection: str | None = None) -> float:
     from rpcgen_py.runtime.auth.kerberos import PROTECTIONS, Kerberos
-    from rpcgen_py.runtime.transport.client import connect
+    from rpcgen_py.runtime.transport.client.connect import connect
 
     auth = protection and Kerberos("calc@localhost", protection=PROTECTIONS[protection])
     with CALC_V1Client(connect(address, auth=auth or None)) as calculator:
@@ -27,7 +27,7 @@ def _call(address: str, calls: int, protection: str | None = None) -> float:
 
 
 async def _call_aio(address: str, calls: int, tasks: int) -> float:
-    from rpcgen_py.runtime.transport.client import connect_async
+    from rpcgen_py.runtime.transport.client.connect import connect_async
 
     async with CALC_V1AsyncClient(await connect_async(address)) as calculator:
 

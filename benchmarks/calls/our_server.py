@@ -43,7 +43,7 @@ def _announce(addresses: list[str]) -> None:
 def _threaded(path: str) -> None:
     from rpcgen_py.runtime.auth.flavor import default_flavors
     from rpcgen_py.runtime.auth.kerberos import KerberosServer
-    from rpcgen_py.runtime.transport.blocking.server import Server
+    from rpcgen_py.runtime.transport.server.blocking.server import Server
 
     kerberos = [KerberosServer()] if "KRB5_KTNAME" in os.environ else []
     with Server(flavors=[*default_flavors(), *kerberos], max_connections=MAX_CONNECTIONS) as server:
@@ -55,7 +55,7 @@ def _threaded(path: str) -> None:
 
 
 async def _asyncio(path: str) -> None:
-    from rpcgen_py.runtime.transport.aio.server import AsyncServer
+    from rpcgen_py.runtime.transport.server.aio.server import AsyncServer
 
     async with AsyncServer(max_connections=MAX_CONNECTIONS) as server:
         server.add(Asyncio())

@@ -27,14 +27,14 @@ from rpcgen_py.runtime.errors import (
 from rpcgen_py.runtime.programs.program import Version, null_procedure
 from rpcgen_py.runtime.rpcbind.listing import addresses_on, list_services
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from rpcgen_py.runtime.wire.address import Address, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from rpcgen_py.runtime.rpcbind.locate import Netid
-    from rpcgen_py.runtime.transport.client_options import ConnectOptions
+    from rpcgen_py.runtime.transport.client.options import ConnectOptions
     from rpcgen_py.runtime.transport.connection import Connection
 
 _MAX_VERSIONS: Final = 32

@@ -22,7 +22,7 @@ from kvstore.client.base.validation import Consistency
 from kvstore.client.calls.retry import TRANSIENT
 from kvstore.errors import KvError, LeaseNotFoundError
 from rpcgen_py.errors import ConnectError, ReplyTimeout, RpcError
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from tests.kvstore.changes import compare, put_op, single, txn_op
 from tests.kvstore.cluster import within
 from tests.kvstore.service.calls import Calls, arguments, header

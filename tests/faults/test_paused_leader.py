@@ -13,7 +13,7 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from tests.faults.network import remote_cluster
 from tests.kvstore.cluster import Cluster
 from tests.kvstore.service.calls import PROCEDURES, Calls, arguments, header

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from rpcgen_py.runtime.auth.flavor import AuthSys
-from rpcgen_py.runtime.transport.client import connect, connect_async
+from rpcgen_py.runtime.transport.client.connect import connect, connect_async
 from rpcgen_py.runtime.wire.address import Address
 from tests.interop.c_programs import Endpoint
 from tests.interop.torture import Calls, Torture

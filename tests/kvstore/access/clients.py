@@ -17,7 +17,7 @@ from google.protobuf import json_format
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from rpcgen_py import AuthSys
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from tests.kvstore.access.model import HOSTS, Caller, span_of
 from tests.kvstore.access.requests import Request, Txn
 from tests.kvstore.changes import txn_op

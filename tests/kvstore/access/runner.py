@@ -22,7 +22,7 @@ from kvstore._generated import kv
 from kvstore.client.admin import prove_cluster_key
 from kvstore.cluster_key import make_key
 from kvstore.service.accounts import hash_password
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from tests.kvstore.access.clients import (
     API_PROCEDURES,
     TIMEOUT,

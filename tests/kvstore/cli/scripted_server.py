@@ -18,7 +18,7 @@ from kvstore.cli.main import PROGRAM
 from kvstore.mvcc.command_results import RequestError
 from kvstore.service.requests import to_kv_error
 from rpcgen_py.runtime.programs import program
-from rpcgen_py.runtime.transport.blocking.server import Server
+from rpcgen_py.runtime.transport.server.blocking.server import Server
 from tests.support.environment.network_namespaces import run_in_process
 
 HEADER = kv.kv_reply_header(

@@ -17,8 +17,8 @@ from kvstore.mvcc import command_results
 from kvstore.server import event_loop, http_listener, rpc_server
 from kvstore.service import forwarding
 from kvstore.service.watch_quota import CALLER_SHARE
-from rpcgen_py.runtime.transport.limits import Limits
-from rpcgen_py.runtime.transport.sockets import MIN_PROGRESS
+from rpcgen_py.runtime.transport.server.limits import Limits
+from rpcgen_py.runtime.transport.sockets.system import MIN_PROGRESS
 from tests.kvstore.limits.page import ROWS, SECTION, documented, numbers_in
 
 CONFIG, OPTIONS = NodeConfig(node_id=1, data_dir=Path()), ReplicaOptions(node_id=1)

@@ -13,7 +13,7 @@ from kvstore.config import EngineConfig
 from kvstore.service import procedures
 from kvstore.service.requests import RequestTracker
 from rpcgen_py.runtime.errors import GarbageArgumentsError
-from rpcgen_py.runtime.transport import client as rpc
+from rpcgen_py.runtime.transport.client.connect import connect as rpc
 from tests.kvstore.changes import (
     compare,
     delete_op,

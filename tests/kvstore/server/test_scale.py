@@ -13,7 +13,7 @@ import kvstore
 from kvstore._generated import kv
 from kvstore.client.calls.changes import DELETE_STEP
 from kvstore.errors import CompactedError, KvError
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from tests.kvstore.changes import single
 from tests.kvstore.cluster import Cluster, Kvd, kvctl
 from tests.kvstore.service.calls import Calls, arguments

@@ -11,7 +11,7 @@ import pytest
 import kvstore
 from kvstore._generated import kv
 from rpcgen_py.runtime.errors import GarbageArgumentsError
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from tests.kvstore.changes import delete_op, prefix, put_op, range_op, txn_op
 from tests.kvstore.cluster import Kvd
 from tests.kvstore.service.calls import PROCEDURES, ZERO_HEADER, Calls, arguments, header, put

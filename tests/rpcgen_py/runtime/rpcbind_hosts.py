@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Literal, Self
 
 from rpcgen_py.runtime.rpcbind.client import Rpcbind
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from rpcgen_py.runtime.transport.connection import Connection
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 

@@ -14,8 +14,8 @@ import pytest
 from rpcgen_py.runtime.programs.program import Version
 from rpcgen_py.runtime.rpcbind import locate
 from rpcgen_py.runtime.rpcbind.client import Rpcbind
-from rpcgen_py.runtime.transport.blocking.server import Server
 from rpcgen_py.runtime.transport.connection import Connection
+from rpcgen_py.runtime.transport.server.blocking.server import Server
 from rpcgen_py.runtime.wire.address import Address, parse_address
 from tests.rpcgen_py.runtime.rpcbind_hosts import Host, Netid, network_of
 from tests.support.environment.network_namespaces import PrivateHost

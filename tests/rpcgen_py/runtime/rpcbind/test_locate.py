@@ -29,8 +29,8 @@ from rpcgen_py.runtime.rpcbind.client import Rpcbind, Service
 from rpcgen_py.runtime.rpcbind.locate import find, find_reachable_address, parse_registered_address
 from rpcgen_py.runtime.rpcbind.portmapper import Portmapper
 from rpcgen_py.runtime.rpcbind.registration import Registration
-from rpcgen_py.runtime.transport.blocking.server import Server
-from rpcgen_py.runtime.transport.dialer import Backoff
+from rpcgen_py.runtime.transport.client.dialer import Backoff
+from rpcgen_py.runtime.transport.server.blocking.server import Server
 from rpcgen_py.runtime.wire.address import Address, parse_address
 from sunrpc_calc._generated.calc import CALC_PROG
 from tests.rpcgen_py.runtime.rpcbind.conftest import NullService

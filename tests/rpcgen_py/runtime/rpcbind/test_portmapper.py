@@ -27,7 +27,7 @@ from rpcgen_py.runtime.rpcbind.portmapper import (
     RegistryEntry,
     process_start_time,
 )
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
 from rpcgen_py.runtime.wire.address import Address, parse_address
 
 ENTRY = RegistryEntry(100, 1, "tcp", "127.0.0.1.4.0", owner="1000")

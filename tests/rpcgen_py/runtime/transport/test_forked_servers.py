@@ -52,7 +52,7 @@ def run(program: str, *arguments: str) -> None:
 
 LISTENERS = """
 from rpcgen_py.runtime.wire.address import parse_address
-from rpcgen_py.runtime.transport.listeners import bind
+from rpcgen_py.runtime.transport.server.listeners import bind
 
 (first,) = bind(parse_address(sys.argv[1]))
 worker = Process(target=first.close)

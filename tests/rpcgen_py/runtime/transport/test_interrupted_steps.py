@@ -16,7 +16,7 @@ import pytest
 
 from rpcgen_py import TlsOptions, connect, connect_async
 from rpcgen_py.errors import RpcError
-from rpcgen_py.runtime.transport.waiting import result_of, run_blocking
+from rpcgen_py.runtime.transport.sockets.waiting import result_of, run_blocking
 from rpcgen_py.runtime.wire.address import FoundAddress, parse_address
 from tests.rpcgen_py.runtime.transport.harness import LOOPS, STEP_TIMEOUT, serving
 from tests.rpcgen_py.runtime.transport.service import ECHO, SILENT

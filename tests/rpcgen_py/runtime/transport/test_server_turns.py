@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from rpcgen_py.runtime.errors import XdrError
 from rpcgen_py.runtime.programs.context import Context
 from rpcgen_py.runtime.tls.session import ALPN, null_call
-from rpcgen_py.runtime.transport.limits import URGENT
+from rpcgen_py.runtime.transport.server.limits import URGENT
 from tests.rpcgen_py.runtime.transport.harness import (
     SECURE_HOST,
     Serving,

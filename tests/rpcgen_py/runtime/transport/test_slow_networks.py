@@ -16,14 +16,14 @@ from typing import Any
 import pytest
 
 from rpcgen_py.runtime.errors import ReplyTimeout
-from rpcgen_py.runtime.transport import sockets
-from rpcgen_py.runtime.transport.aio import link as aio_link
-from rpcgen_py.runtime.transport.aio import server_stream as asyncio_server_stream
-from rpcgen_py.runtime.transport.aio.server_stream import ServerStream
-from rpcgen_py.runtime.transport.blocking import link as blocking_link
-from rpcgen_py.runtime.transport.blocking.server_stream import ThreadedServerStream
-from rpcgen_py.runtime.transport.client_lifecycle import Keepalive
-from rpcgen_py.runtime.transport.sockets import (
+from rpcgen_py.runtime.transport.client.aio import link as aio_link
+from rpcgen_py.runtime.transport.client.blocking import link as blocking_link
+from rpcgen_py.runtime.transport.client.links import Keepalive
+from rpcgen_py.runtime.transport.server.aio import stream as asyncio_server_stream
+from rpcgen_py.runtime.transport.server.aio.stream import ServerStream
+from rpcgen_py.runtime.transport.server.blocking.stream import ThreadedServerStream
+from rpcgen_py.runtime.transport.sockets import system as sockets
+from rpcgen_py.runtime.transport.sockets.system import (
     MIN_PROGRESS,
     READABLE,
     await_events,

@@ -16,8 +16,8 @@ import pytest
 
 import rpcgen_py
 from rpcgen_py.runtime.errors import ConnectError, SourcePortUnavailableError
-from rpcgen_py.runtime.transport import client_options
-from rpcgen_py.runtime.transport.sockets import MAX_LOOKUPS, READABLE, await_events, resolve
+from rpcgen_py.runtime.transport.client import options as client_options
+from rpcgen_py.runtime.transport.sockets.system import MAX_LOOKUPS, READABLE, await_events, resolve
 from rpcgen_py.runtime.wire.address import parse_address
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,

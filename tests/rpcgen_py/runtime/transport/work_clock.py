@@ -8,7 +8,8 @@ from types import ModuleType
 import pytest
 
 from rpcgen_py.runtime.tls.session import TlsSession
-from rpcgen_py.runtime.transport.aio import server, server_stream, turns
+from rpcgen_py.runtime.transport.server.aio import server, turns
+from rpcgen_py.runtime.transport.server.aio import stream as server_stream
 
 STEP_TIME = 0.02
 MAX_STALL = 0.25

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from rpcgen_py.runtime.transport.aio.eager_tasks import run_eagerly
+from rpcgen_py.runtime.transport.server.aio.eager_tasks import run_eagerly
 from tests.rpcgen_py.runtime.transport.harness import LOOPS, run
 
 pytestmark = pytest.mark.parametrize("loop", LOOPS)

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from rpcgen_py.runtime.transport.aio.server import AsyncServer
-from rpcgen_py.runtime.transport.client import connect_async
+from rpcgen_py.runtime.transport.client.connect import connect_async
+from rpcgen_py.runtime.transport.server.aio.server import AsyncServer
 from tests.platforms.other_systems import System
 from tests.rpcgen_py.runtime.transport.harness import run
 from tests.rpcgen_py.runtime.transport.service import ECHO, AsyncService

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from rpcgen_py import TlsOptions
-from rpcgen_py.runtime.transport.blocking.server import Server
-from rpcgen_py.runtime.transport.client import connect
+from rpcgen_py.runtime.transport.client.connect import connect
+from rpcgen_py.runtime.transport.server.blocking.server import Server
 from tests.platforms.other_systems import System
 from tests.rpcgen_py.runtime.transport.harness import (
     in_thread,

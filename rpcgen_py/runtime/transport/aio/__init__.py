@@ -1,1 +1,0 @@
-"""Clients and servers for asyncio and uvloop. `blocking` has their twins for threads."""

@@ -1,1 +1,0 @@
-"""Clients and servers on blocking sockets and threads. `aio` has their twins for asyncio."""

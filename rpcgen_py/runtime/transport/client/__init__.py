@@ -1,0 +1,1 @@
+"""The clients. This folder has the parts that `blocking` and `aio` share, and `connect`."""

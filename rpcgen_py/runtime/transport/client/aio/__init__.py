@@ -1,0 +1,1 @@
+"""Clients for asyncio and uvloop. `blocking` has their twins for threads."""

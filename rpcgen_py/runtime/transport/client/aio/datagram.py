@@ -1,0 +1,234 @@
+"""The asyncio client over UDP. It waits for the replies to what its `DatagramLink` sends."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from weakref import ref
+
+from _sunrpc_stdlib.forks import notice_fork
+from rpcgen_py.runtime.errors import ConnectError, RemoteSystemError
+from rpcgen_py.runtime.transport.client.blocking.sharing import LoopBinding, wake
+from rpcgen_py.runtime.transport.client.datagram_link import (
+    RECEIVE_SIZE,
+    DatagramLink,
+    with_tcp_hint,
+)
+from rpcgen_py.runtime.transport.client.dialer import Dialer
+from rpcgen_py.runtime.transport.connection import (
+    AsyncConnection,
+    close_unreferenced,
+    pack_arguments,
+)
+from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from rpcgen_py.runtime.programs.program import Procedure
+    from rpcgen_py.runtime.transport.client.datagram_link import DatagramSocket
+    from rpcgen_py.runtime.transport.client.options import ClientSettings
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_MIN_DELAY: Final = 0.001
+"""Shortest delay of a timer, in seconds.
+
+Some event loops fire timers early. Without a minimum delay, rescheduling them would busy-loop.
+"""
+
+_MAX_READS: Final = 64
+"""Maximum number of datagrams to read before other sockets get their turn."""
+
+
+class AsyncDatagramConnection(AsyncConnection):
+    """A UDP client for one server. It accepts replies from that server only.
+
+    A call raises `NotSentError` if it does not fit into one datagram, or if `max_pending` calls are
+    already in flight.
+    """
+
+    def __init__(self, settings: ClientSettings) -> None:
+        self._core = settings.core
+        self._dialer = Dialer(settings, AsyncWaiter, AsyncDatagramConnection)
+        self._reader = _Reader()
+        self._link = DatagramLink(self._dialer, self._reader.start, self._reader.stop)
+        self._reader.link = ref(self._link)
+        self._binding = LoopBinding(self._leave_loop)
+        self._take_options(settings)
+        super().__init__()
+
+    async def open(self, deadline: float) -> None:
+        """Find the server, unless that is done. Raises `NotSentError`."""
+        self._binding.enter()
+        if self._link.addrinfo is None:
+            await self._dialer.connect_in_task(self._binding, self._connect, deadline)
+
+    def _connect(self, deadline: float) -> Coroutine[Any, Any, None]:
+        deadline = max(deadline, monotonic() + self.timeout)
+        return self._dialer.connect(self._link.open, deadline, self.timeout)
+
+    async def _choose_address(self, procedure: Procedure[..., Any], deadline: float) -> None:
+        self._core.check_open()
+        choose = partial(self._link.choose_address, procedure, monotonic() + self.timeout)
+        await self._binding.join(choose, deadline)
+
+    async def call(
+        self,
+        procedure: Procedure[..., R],
+        args: bytes,
+        timeout: float | None = None,  # noqa: ASYNC109 (see `AsyncConnection.call`)
+    ) -> R:
+        """Make a call. If the port is closed, repeat it once the server is ready, or has moved."""
+        self._binding.enter()
+        deadline = monotonic() + (self.timeout if timeout is None else timeout)
+        if self._binding.task is not None and self._dialer.settings.wait_for_ready:
+            # A call that is sent now would be lost.
+            await self._dialer.connect_in_task(self._binding, self._connect, deadline)
+        try:
+            return await self._call_once(procedure, args, deadline)
+        except ConnectError as error:  # the server has not executed the call
+            while self._dialer.settings.wait_for_ready:
+                await self._dialer.connect_in_task(self._binding, self._connect, deadline)
+                with suppress(ConnectError):
+                    return await self._call_once(procedure, args, deadline)
+            addrinfo = self._link.addrinfo
+            await self._choose_address(procedure, deadline)
+            if self._link.addrinfo == addrinfo:
+                self._dialer.add_advice(error)  # the lookup may have found the reason
+                raise
+            return await self._call_once(procedure, args, deadline)
+
+    async def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
+        if self._core.may_have_moved:
+            await self._choose_address(procedure, deadline)
+        self._core.check_can_send(monotonic(), deadline)
+        pending = self._link.start_call(procedure, args)
+        loop = asyncio.get_running_loop()
+        try:
+            while not pending.done:
+                if (now := monotonic()) >= deadline:
+                    raise self._link.time_out(pending)
+                seconds = min(self._link.repeat_if_due(pending, now), deadline) - now
+                woken = loop.create_future()
+                pending.notify = partial(wake, woken)
+                timer = loop.call_later(max(seconds, _MIN_DELAY), wake, woken)
+                try:
+                    await woken
+                finally:
+                    timer.cancel()
+            return pending.get_result()
+        except RemoteSystemError as error:
+            raise with_tcp_hint(error) from None
+        except asyncio.CancelledError:
+            # A retransmission means that the reply was overdue, so the server may have moved.
+            self._core.may_have_moved |= pending.retransmission.count > 1
+            raise
+        finally:
+            self._core.forget(pending)
+
+    async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
+        self._binding.enter()
+        packed = pack_arguments(procedure, self.limit, args, kwargs)
+        if self._core.may_have_moved:
+            await self._choose_address(procedure, monotonic() + self.timeout)
+        _, message = self._core.encode(procedure, packed)
+        self._link.transmit_one_way(message)
+
+    async def close(self) -> None:
+        self._binding.enter()
+        self._core.closed = True
+        tasks = [task for task in (self._reader.task, self._binding.task) if task is not None]
+        self._link.disconnect()
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def __del__(self) -> None:
+        notice_fork()
+        if not (self._link.socket is None or self._core.closed):
+            close_unreferenced(self, self._dialer.address, self._close_soon)
+
+    def _close_soon(self) -> None:
+        """Close the socket in the loop's thread."""
+        if self._reader.loop is None or self._reader.loop.is_closed():
+            self._leave_loop()
+        else:
+            self._reader.loop.call_soon_threadsafe(self._link.disconnect)
+
+    def _leave_loop(self) -> None:
+        self._reader.loop = self._reader.task = None
+        self._core.pending.clear()  # without waking the tasks of that loop
+        self._link.disconnect()
+
+    def after_fork(self) -> None:
+        """Leave the event loop and the socket to the parent process."""
+        self._binding.leave()
+        self._core.after_fork()
+
+
+class _Reader:
+    """The reader of a link's current socket. It passes on datagrams and errors.
+
+    `loop` is None if it must not be touched: `remove_reader` would affect a parent's loop, too.
+    """
+
+    link: ref[DatagramLink]  # the event loop must not keep the user's options alive
+    loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[None] | None = None  # on Windows
+
+    def start(self, sock: DatagramSocket) -> None:
+        """Begin to read a socket in the running event loop."""
+        loop = self.loop = asyncio.get_running_loop()
+        sock.socket.setblocking(False)
+        try:
+            loop.add_reader(sock.socket, self._read, loop, sock)
+        except NotImplementedError:  # as in the default event loop of Windows
+            self.task = loop.create_task(self._read_all(loop, sock))
+            self.task.add_done_callback(lambda _: sock.close())
+
+    def stop(self, sock: DatagramSocket) -> None:
+        """Stop reading a socket, and close it."""
+        if self.task is not None:
+            self.task.cancel()  # its callback closes the socket
+            self.task = None
+            return
+        if self.loop is not None:
+            self.loop.remove_reader(sock.socket)
+        sock.close()
+
+    def _read(self, loop: asyncio.AbstractEventLoop, sock: DatagramSocket) -> None:
+        """Handle the datagrams that have already arrived."""
+        if (link := self.link()) is None:
+            return
+        for _ in range(_MAX_READS):
+            try:
+                data = sock.recv(RECEIVE_SIZE)
+            except BlockingIOError:
+                return
+            except OSError as error:
+                link.handle(error)
+                if sock is link.socket:  # uvloop stops watching a socket that has an error
+                    loop.remove_reader(sock.socket)
+                    loop.add_reader(sock.socket, self._read, loop, sock)
+                return
+            link.handle(data)
+
+    async def _read_all(self, loop: asyncio.AbstractEventLoop, sock: DatagramSocket) -> None:
+        """Receive datagrams forever, for event loops that lack `add_reader`."""
+        while True:
+            received: bytes | OSError
+            try:
+                data, source = await loop.sock_recvfrom(sock.socket, RECEIVE_SIZE)
+                received = sock.filter_by_source(data, source)
+                if source is None:  # newer Pythons report a closed port like this
+                    received = ConnectionResetError()
+            except OSError as error:
+                received = error
+            if (link := self.link()) is not None:
+                link.handle(received)
+            del link  # so that it can be garbage-collected

@@ -1,0 +1,1 @@
+"""Clients on blocking sockets. `aio` has their twins for asyncio."""

@@ -1,0 +1,171 @@
+"""The blocking client over UDP. It waits for the replies to what its `DatagramLink` sends."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from _sunrpc_stdlib.forks import notice_fork
+from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, RemoteSystemError
+from rpcgen_py.runtime.protocol.client_core import RESULT_OFFSET
+from rpcgen_py.runtime.transport.client.blocking.sharing import WAKE_TIMEOUT, SharedConnection
+from rpcgen_py.runtime.transport.client.datagram_link import (
+    RECEIVE_SIZE,
+    DatagramLink,
+    DatagramSocket,
+    with_tcp_hint,
+)
+from rpcgen_py.runtime.transport.client.dialer import Dialer
+from rpcgen_py.runtime.transport.connection import close_unreferenced
+from rpcgen_py.runtime.transport.sockets.system import (
+    READABLE,
+    SHORT_WAIT,
+    await_events,
+    reraise_signal_error,
+    set_receive_timeout,
+)
+from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
+
+if TYPE_CHECKING:
+    from rpcgen_py.runtime.programs.program import Procedure
+    from rpcgen_py.runtime.protocol.client_core import PendingCall
+    from rpcgen_py.runtime.transport.client.options import ClientSettings
+
+R = TypeVar("R")
+
+
+class DatagramConnection(SharedConnection):
+    """A UDP client for one server. It accepts replies from that server only.
+
+    Calls that do not fit into one datagram raise `NotSentError`. Calls are retransmitted only while
+    a thread is waiting for a result.
+    """
+
+    def __init__(self, settings: ClientSettings) -> None:
+        self._dialer = Dialer(settings, Waiter, DatagramConnection)
+        self._link = DatagramLink(self._dialer, _set_up, DatagramSocket.close)
+        self._take_options(settings)
+        super().__init__(settings.core)
+
+    def open(self, deadline: float) -> None:
+        """Find the server, unless that is done. Raises `NotSentError`."""
+        if self._link.addrinfo is None:
+            self._connect(deadline)
+
+    def _connect(self, deadline: float) -> None:
+        run_blocking(self._dialer.connect(self._link.open, deadline, self.timeout))
+
+    def _call(self, procedure: Procedure[..., R], args: bytes, now: float, deadline: float) -> R:
+        """Make a call. If the port is closed, repeat it once the server is ready, or has moved."""
+        try:
+            return self._call_once(procedure, args, deadline)
+        except ConnectError as error:  # the server has not executed the call
+            while self._dialer.settings.wait_for_ready:
+                self._connect(deadline)
+                with suppress(ConnectError):
+                    return self._call_once(procedure, args, deadline)
+            addrinfo = self._link.addrinfo
+            run_blocking(self._link.choose_address(procedure, deadline))
+            if self._link.addrinfo == addrinfo:
+                self._dialer.add_advice(error)  # the lookup may have found the reason
+                raise
+            return self._call_once(procedure, args, deadline)
+
+    def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
+        core, link, now = self._core, self._link, monotonic()
+        if core.pending or deadline <= now or core.may_have_moved:
+            return self._await_result(self._start_call(procedure, args, deadline), deadline)
+        # Fast path for nearly all calls: one send, one receive, one comparison.
+        xid, message = core.encode(procedure, args)
+        link.transmit(message)
+        received = self._receive(min(deadline - now, link.retransmit_after))
+        if type(received) is bytes and core.is_reply_datagram(received, xid):
+            return core.unpack(procedure, received, RESULT_OFFSET, len(received))
+        pending = core.expect_reply(xid, procedure, message, deadline)
+        link.expect_reply(pending, now)
+        link.handle(received)
+        return self._await_result(pending, deadline)
+
+    def _start_call(
+        self, procedure: Procedure[..., R], args: bytes, deadline: float
+    ) -> PendingCall[R]:
+        self._core.check_can_send(monotonic(), deadline)
+        if self._core.may_have_moved:
+            run_blocking(self._link.choose_address(procedure, deadline))
+        return self._link.start_call(procedure, args)
+
+    def _send_one_way(self, procedure: Procedure[..., Any], args: bytes, deadline: float) -> None:
+        if self._core.may_have_moved:
+            run_blocking(self._link.choose_address(procedure, deadline))
+        _, message = self._core.encode(procedure, args)
+        self._link.transmit_one_way(message)
+
+    def _await_result(self, pending: PendingCall[R], deadline: float) -> R:
+        """Wait for a call to complete, and return its result.
+
+        Meanwhile, receive all replies, and retransmit unanswered calls.
+        """
+        core, link = self._core, self._link
+        try:
+            while not pending.done:
+                now = monotonic()
+                if now >= deadline or pending.xid not in core.pending:  # or has timed out before
+                    raise link.time_out(pending)
+                times = [link.repeat_if_due(call, now) for call in list(core.pending.values())]
+                link.handle(self._receive(min([deadline, *times]) - now))
+                if core.closed:
+                    raise ConnectionLostError("closed by this client", server=self._dialer.address)
+            return pending.get_result()
+        except RemoteSystemError as error:
+            raise with_tcp_hint(error) from None
+        finally:
+            core.forget(pending)
+
+    def _receive(self, seconds: float) -> bytes | OSError:
+        """Return the next datagram or the network's error, or else b"" after `seconds`."""
+        sock = self._link.socket or self._link.open_socket()
+        try:
+            try:
+                return sock.recv(RECEIVE_SIZE)
+            except BlockingIOError:
+                if not await_events(sock.socket, READABLE, seconds):
+                    return b""
+            return sock.recv(RECEIVE_SIZE)
+        except BlockingIOError:
+            return b""
+        except OSError as error:
+            reraise_signal_error(error)
+            return error
+
+    def close(self) -> None:
+        notice_fork()
+        self._core.closed = True
+        if (probe := self._dialer.probe) is not None:
+            probe.close()
+        if (sock := self._link.socket) is not None:
+            with suppress(OSError):
+                sock.socket.shutdown(socket.SHUT_RDWR)  # wakes a thread blocked in `recv`
+        self._connection_lock.run_last(WAKE_TIMEOUT, self._link.disconnect)
+
+    def __del__(self) -> None:
+        notice_fork()
+        if not (self._link.socket is None or self._core.closed):
+            close_unreferenced(self, self._dialer.address, self.close)
+
+    def _on_interrupt(self) -> None:
+        super()._on_interrupt()
+        if self._link.socket is not None:
+            _set_up(self._link.socket)  # the interrupt may have prevented this
+
+    def after_fork(self) -> None:
+        """Drop the parent's socket and calls."""
+        super().after_fork()
+        self._link.disconnect("the call was made by the parent process")
+        self._core.after_fork()
+
+
+def _set_up(sock: DatagramSocket) -> None:
+    sock.socket.setblocking(True)
+    set_receive_timeout(sock.socket, SHORT_WAIT)

@@ -1,0 +1,387 @@
+"""The link of a client over UDP, blocking or in asyncio.
+
+The client retransmits a call with exponential backoff until the reply arrives.
+
+A host with several addresses may reply from an address other than the one that was called. A
+connected socket would drop that reply, and an unconnected socket accepts datagrams from any host.
+So the client connects its socket once the server has replied from the address that was called, as
+nearly all servers do. Systems other than Linux report a closed port only to connected sockets. So
+there the client connects at once.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import sys
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from weakref import WeakMethod
+
+from rpcgen_py.runtime.errors import (
+    ConnectError,
+    ConnectionLostError,
+    NotSentError,
+    RemoteSystemError,
+    ReplyTimeout,
+)
+from rpcgen_py.runtime.programs.program import null_procedure
+from rpcgen_py.runtime.protocol.client_core import Retransmission
+from rpcgen_py.runtime.transport.client.dialer import halfway_to
+from rpcgen_py.runtime.transport.sockets.happy_eyeballs import find_responding_address
+from rpcgen_py.runtime.transport.sockets.system import (
+    DONT_WAIT,
+    reason_of,
+    reraise_signal_error,
+    resolve_with,
+)
+from rpcgen_py.runtime.wire.precomputed_headers import MARK_SIZE, MAX_DATAGRAM
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from rpcgen_py.runtime.programs.program import Procedure
+    from rpcgen_py.runtime.protocol.client_core import PendingCall
+    from rpcgen_py.runtime.transport.client.dialer import Dialer
+    from rpcgen_py.runtime.transport.client.options import AddrInfo, SocketAddress
+
+R = TypeVar("R")
+
+_RECVERR: Final = {
+    socket.AF_INET: (socket.IPPROTO_IP, 11),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, 25),
+}
+"""The option that reports closed ports to unconnected sockets (IP_RECVERR, ip(7)).
+
+The `socket` module has no constants for these numbers.
+"""
+
+RECEIVE_SIZE: Final = 65536
+"""Size of one `recv`, larger than any datagram."""
+
+_MAX_QUEUED: Final = 4096
+"""Maximum number of datagrams to read after an error, as new ones may keep arriving."""
+
+
+class DatagramLink:
+    """A client's socket, the address that it sends to, and the calls in flight. It never waits.
+
+    The connection waits for datagrams, and passes them to `handle`. It gets each new socket through
+    `on_open`, and must close it in `on_close`.
+    """
+
+    def __init__(
+        self,
+        dialer: Dialer,
+        on_open: Callable[[DatagramSocket], object],
+        on_close: Callable[[DatagramSocket], object],
+    ) -> None:
+        self.socket: DatagramSocket | None = None
+        self.addrinfo: AddrInfo | None = None  # None until `open`
+        self._candidates: list[AddrInfo] = []  # several addresses, until the first call chooses one
+        self._dialer = dialer
+        self._core = dialer.settings.core
+        self._sockets = dialer.settings.sockets
+        self._max_datagram = dialer.settings.max_datagram
+        self.retransmit_after = dialer.settings.retransmit_after
+        self._on_open = on_open
+        self._on_close = on_close
+        self._core.on_call = WeakMethod(self._reject_call)
+
+    # ------------------------------------------------------------------ calls
+
+    def start_call(self, procedure: Procedure[..., R], args: bytes) -> PendingCall[R]:
+        """Send a call and register it. Raises `NotSentError`."""
+        pending = self._core.start_call(procedure, args)
+        try:
+            self.transmit(pending.message)
+        except BaseException:
+            self._core.forget(pending)
+            raise
+        self.expect_reply(pending, monotonic())
+        return pending
+
+    def expect_reply(self, pending: PendingCall[Any], now: float) -> None:
+        """Begin to retransmit a call that was sent `now`."""
+        pending.sent = True
+        pending.retransmission = Retransmission(now, self.retransmit_after)
+
+    def transmit(self, message: bytes) -> None:
+        """Send a call once. Raises `NotSentError`."""
+        datagram = to_datagram(message, self._max_datagram)
+        self._core.check_open()
+        for attempt in range(3):
+            sock = self.socket or self.open_socket()
+            try:
+                sock.send(datagram, DONT_WAIT)
+            except BlockingIOError:
+                return  # treat it as lost; it is retransmitted later
+            except OSError as error:
+                reraise_signal_error(error)
+                # The first error may concern an earlier datagram; reporting it has cleared it.
+                # After the second, use a new socket, as this host may have a new address.
+                if attempt == 1 and self._sockets.can_open:
+                    self._close_socket()
+                elif attempt > 0:
+                    raise NotSentError(reason_of(error), server=self._dialer.address) from error
+            else:
+                return
+
+    def transmit_one_way(self, message: bytes) -> None:
+        """Send a message that gets no reply. It is sent only once, so it may be lost."""
+        self.transmit(message)
+        for pending in list(self._core.pending.values()):  # another thread may forget a call
+            pending.retransmission.count += 1  # an error may now concern this message instead
+
+    def repeat_if_due(self, pending: PendingCall[Any], now: float) -> float:
+        """Retransmit a call in flight if it is time. Return when it is time again."""
+        retransmission = pending.retransmission
+        if now >= retransmission.due_time:
+            retransmission.record_resend(now)
+            with suppress(NotSentError):  # it was sent before, and will be sent again
+                self.transmit(self._core.current_message(pending))
+        return retransmission.due_time
+
+    def time_out(self, pending: PendingCall[Any]) -> ReplyTimeout:
+        """Return the error for a call that got no reply. The next one looks up the server again."""
+        self._core.may_have_moved = True
+        address = self._dialer.address
+        return ReplyTimeout(f"{pending.procedure.name}: {address} did not reply in time")
+
+    def handle(self, received: bytes | OSError) -> None:
+        """Finish the call whose reply has arrived, or fail all after an error, as a closed port."""
+        if isinstance(received, OSError):
+            self._handle_queued_replies()
+            self._fail_calls(received)
+        else:
+            self._core.receive(received, 0, len(received))
+
+    def _handle_queued_replies(self) -> None:
+        """Handle the replies that arrived before an error, as a server may reply and then exit."""
+        for _ in range(_MAX_QUEUED):
+            if self.socket is None or self._core.closed:
+                return
+            try:
+                self.handle(self.socket.recv(RECEIVE_SIZE, DONT_WAIT))
+            except BlockingIOError:
+                return
+            except OSError as error:
+                # The kernel reports errors first, so replies may follow.
+                reraise_signal_error(error)
+
+    def _fail_calls(self, error: OSError) -> None:
+        calls = list(self._core.pending.values())
+        if isinstance(error, ConnectionError):  # Windows reports a closed port as a reset
+            error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+        for call in calls:
+            # If there were several messages, a server that has exited may have received some.
+            is_only_message = len(calls) == 1 and call.retransmission.count == 1
+            is_undelivered = is_only_message and not self._core.closed
+            error_class = ConnectError if is_undelivered else ConnectionLostError
+            problem = error_class(reason_of(error), server=self._dialer.address)
+            problem.__cause__ = error
+            self._dialer.add_advice(problem)
+            self._core.fail(call, problem)
+
+    def _reject_call(self, data: bytes, start: int, end: int) -> None:
+        """Reject a call from the server, because a client has no handlers over UDP."""
+        from rpcgen_py.runtime.programs.context import Peer
+        from rpcgen_py.runtime.protocol.server_core import ServerConnection, ServerCore
+
+        reply = ServerCore().accept(data, start, end, ServerConnection(Peer("udp")))
+        if isinstance(reply, bytes):
+            with suppress(NotSentError):
+                self.transmit_one_way(reply)
+
+    # ------------------------------------------------------------------ the address and the socket
+
+    async def open(self, deadline: float) -> None:
+        """Resolve the server's address, for `Dialer.connect`. Raises `ConnectError`."""
+        addrinfos = await resolve_with(self._dialer.waiter, self._dialer.address, deadline)
+        if len(addrinfos) == 1 or self.addrinfo is None:
+            self._change_address(addrinfos[0])
+        # With several addresses, the next call chooses one, as it knows the program to probe.
+        self._core.may_have_moved = len(addrinfos) > 1 and not self._sockets.has_user_socket
+        self._candidates = addrinfos if self._core.may_have_moved else []
+        if self.socket is None and not self._candidates:
+            self.open_socket()
+
+    async def choose_address(self, procedure: Procedure[..., Any], deadline: float) -> None:
+        """Choose one of the host's addresses. Except after `open`, look them up again.
+
+        `procedure` can be any procedure of the server's program.
+        """
+        addrinfos, self._candidates, dialer = self._candidates, [], self._dialer
+        with suppress(ConnectError):  # keep the old address
+            if not addrinfos:
+                await dialer.ask_rpcbind(deadline)
+                addrinfos = await resolve_with(dialer.waiter, dialer.address, halfway_to(deadline))
+            addrinfo: AddrInfo | None = addrinfos[0]
+            if len(addrinfos) > 1:
+                null = null_procedure(procedure.program, procedure.version)
+                call = self._core.encode(null, b"")[1][MARK_SIZE:]
+                addrinfo = await find_responding_address(
+                    dialer.waiter, addrinfos, call, halfway_to(deadline), DatagramSocket
+                )
+            if addrinfo is not None:
+                self._change_address(addrinfo)
+        self._core.may_have_moved = False
+
+    def _change_address(self, addrinfo: AddrInfo) -> None:
+        """Set the server's address. If it is new, calls fail, as two servers could execute them."""
+        if self.addrinfo not in (None, addrinfo):
+            self.disconnect("the server's address has changed")
+        self.addrinfo = addrinfo
+
+    def open_socket(self) -> DatagramSocket:
+        """Open a socket. Raises `ConnectError`."""
+        user_socket = self._sockets.take_user_socket()
+        if user_socket is not None:
+            sock = DatagramSocket(user_socket)
+        else:
+            family, sockaddr = cast("AddrInfo", self.addrinfo)
+            try:
+                sock = DatagramSocket(self._sockets.open(family, socket.SOCK_DGRAM), sockaddr)
+            except OSError as error:
+                reraise_signal_error(error)
+                raise ConnectError(reason_of(error), server=self._dialer.address) from error
+        self.socket = sock
+        self._on_open(sock)
+        return sock
+
+    def disconnect(self, reason: str = "closed by this client") -> None:
+        """Close the socket, and fail all calls. The next call opens a new one."""
+        self._close_socket()
+        self._core.disconnect(reason, server=self._dialer.address)
+
+    def _close_socket(self) -> None:
+        if self.socket is not None:
+            self._on_close(self.socket)
+            self.socket = None
+
+
+def to_datagram(message: bytes, max_size: int = MAX_DATAGRAM) -> memoryview:
+    """Return a call without its record mark. Raises `NotSentError` if it is too large for UDP."""
+    datagram = memoryview(message)[MARK_SIZE:]
+    if len(datagram) > max_size:
+        raise NotSentError(
+            f"a call of {len(datagram)} bytes is too large for UDP, which allows {max_size}; "
+            "use TCP, or raise max_datagram if the server accepts more"
+        )
+    return datagram
+
+
+def with_tcp_hint(error: RemoteSystemError) -> RemoteSystemError:
+    """Return the error with a hint, as SYSTEM_ERR can mean that the result is too large for UDP."""
+    error.args = (f"{error.reason}; if its result has more than {MAX_DATAGRAM} bytes, use TCP",)
+    return error
+
+
+class DatagramSocket:
+    """A socket that sends to one address and receives from the server there.
+
+    `send` and `recv` work as for a connected socket. Until the server has replied from the address
+    that was called, `recv` also accepts replies from other addresses with the same port. For all
+    other datagrams it returns b"". The client drops replies with an unknown xid.
+    """
+
+    __slots__ = ("_connected", "_sockaddr", "recv", "send", "socket")
+
+    send: Callable[..., int]
+    recv: Callable[..., bytes]
+
+    def __init__(self, sock: socket.socket, sockaddr: SocketAddress = None) -> None:
+        """Wrap a new socket for calls to `sockaddr`, or a socket that is already connected.
+
+        Raises OSError, and closes the socket, if there is no route to the server.
+        """
+        self.socket = sock
+        self._sockaddr = sockaddr
+        self._connected = False
+        self.send = sock.send
+        self.recv = sock.recv
+        if sockaddr is None:
+            return
+        try:
+            local_address = _local_address_for(sock.family, sockaddr)
+            with suppress(OSError):  # it is already bound to a source port
+                sock.bind(local_address)
+            self._enable_error_reports()
+        except OSError:
+            sock.close()
+            raise
+        self.send = self._send_unconnected
+        self.recv = self._recv_unconnected
+        if sys.platform != "linux":
+            self._connect()
+
+    def _send_unconnected(self, data: memoryview, flags: int = 0) -> int:
+        try:
+            return self.socket.sendto(data, flags, self._sockaddr)
+        except BlockingIOError:
+            raise
+        except OSError:
+            self._enable_error_reports()
+            raise
+
+    def _recv_unconnected(self, size: int, flags: int = 0) -> bytes:
+        try:
+            data, source = self.socket.recvfrom(size, flags)
+        except BlockingIOError:
+            raise
+        except OSError:
+            self._enable_error_reports()
+            raise
+        return self.filter_by_source(data, source)
+
+    def filter_by_source(self, data: bytes, source: SocketAddress) -> bytes:
+        """Return a datagram, or b"" if another host sent it.
+
+        Connect the socket at the first datagram from the address that was called.
+        """
+        if source is None or self._sockaddr is None:  # it was shut down, or connected by the user
+            return data
+        host, port, *_ = source
+        called_host, called_port, *_ = self._sockaddr
+        if host == called_host and port == called_port:
+            if not self._connected:
+                self._connect()
+            return data
+        return data if port == called_port and not self._connected else b""
+
+    def _connect(self) -> None:
+        with suppress(OSError):  # if there is no route now, the socket stays unconnected
+            self.socket.connect(self._sockaddr)
+            if sys.platform == "linux":  # a connected socket reports closed ports anyway
+                self.socket.setsockopt(*_RECVERR[self.socket.family], 0)
+            self.send = self.socket.send
+            self.recv = self._recv_queued
+            self._connected = True
+
+    def _recv_queued(self, size: int, flags: int = 0) -> bytes:
+        """Receive the datagrams that arrived before the socket was connected, from any host."""
+        try:
+            data, source = self.socket.recvfrom(size, DONT_WAIT)
+        except BlockingIOError:
+            self.recv = self.socket.recv
+            return self.recv(size, flags)
+        return self.filter_by_source(data, source)
+
+    def _enable_error_reports(self) -> None:
+        """Turn on error reports, and drop old ones, which would keep the socket readable."""
+        if sys.platform == "linux":
+            for is_enabled in (0, 1):  # turning them off drops the old ones
+                self.socket.setsockopt(*_RECVERR[self.socket.family], is_enabled)
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.socket.close()
+
+
+def _local_address_for(family: int, sockaddr: SocketAddress) -> SocketAddress:
+    """Return the local address from which this host reaches `sockaddr`, with port 0."""
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect(sockaddr)
+        host, _, *scope = probe.getsockname()
+    return (host, 0, *scope)

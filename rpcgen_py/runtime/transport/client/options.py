@@ -1,0 +1,355 @@
+"""The options of `connect` and `connect_async`, and the classes that implement them.
+
+`ClientSockets` opens sockets with the chosen source port, or returns the one that the user passed.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import os
+import socket
+from time import monotonic
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    TypeAlias,
+    TypedDict,
+    Unpack,
+    cast,
+)
+
+from _sunrpc_stdlib.guards.options import (
+    check_flag,
+    check_function,
+    check_integer,
+    check_list,
+    check_seconds,
+    check_timeout,
+)
+from rpcgen_py.runtime.errors import ConnectError, SourcePortUnavailableError
+from rpcgen_py.runtime.programs.program import check_auth, null_procedure
+from rpcgen_py.runtime.protocol.client_core import ClientCore
+from rpcgen_py.runtime.transport.sockets.address_rotation import RotatingAddress
+from rpcgen_py.runtime.wire.address import Address, FoundAddress, parse_address
+from rpcgen_py.runtime.wire.record_marking import max_record_for
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from rpcgen_py.runtime.auth.flavor import ClientAuth, ProtectingAuth
+    from rpcgen_py.runtime.programs.program import Procedure, Version
+    from rpcgen_py.runtime.protocol.hooks import Hook
+    from rpcgen_py.runtime.tls import TlsOptions
+    from rpcgen_py.runtime.tls.session import TlsContexts
+
+SocketAddress: TypeAlias = Any  # socket's own type: tuples of two shapes, or a path
+
+AddrInfo: TypeAlias = tuple[int, SocketAddress]
+"""An address family, and a socket address of that family."""
+
+Tls: TypeAlias = "TlsOptions | TlsContexts | bool | Literal['required', 'preferred']"
+"""The type of the `tls` option. True means "required"."""
+
+SourcePort: TypeAlias = Literal[0, "reserved"]
+"""The client's own port: any free one, or "reserved" for one below 1024."""
+
+_RESERVED_PORTS: Final = range(665, 1024)
+"""Source ports that need root. Linux's NFS client uses the same range.
+
+Lower ones belong to well-known services.
+"""
+
+BLACKLIST: Final = "/etc/bindresvport.blacklist"
+"""The file that lists ports to leave to local services. C's `bindresvport` reads it too."""
+
+_WILDCARDS: Final = {int(socket.AF_INET): "0.0.0.0", int(socket.AF_INET6): "::"}  # noqa: S104 (only for clients)
+
+
+class ClientSockets:
+    """The source of a client's sockets.
+
+    `sock` is a connected socket supplied by the user, which the client uses first. If `can_open` is
+    true, the client can open others later. `locate_again(timeout=...)` asks rpcbind for the
+    server's current address. It is None if the address did not come from rpcbind. `rotation`
+    orders the addresses of the server's host.
+    """
+
+    def __init__(
+        self,
+        source_port: SourcePort = 0,
+        sock: socket.socket | None = None,
+        locate_again: Callable[..., str] | None = None,
+        rotation: RotatingAddress | None = None,
+        *,
+        can_open: bool = True,
+    ) -> None:
+        self.locate_again = locate_again
+        self.rotation = rotation
+        self._source_port = source_port
+        self._sock = sock
+        self.can_open = can_open
+
+    @property
+    def has_user_socket(self) -> bool:
+        """True if the next socket is the user's."""
+        return self._sock is not None
+
+    def take_user_socket(self) -> socket.socket | None:
+        """Return the user's connected socket the first time, and then None.
+
+        Raises `ConnectError` if it was already returned, and no other can be opened.
+        """
+        sock, self._sock = self._sock, None
+        if sock is None and not self.can_open:
+            raise ConnectError(
+                "the connection has ended; to reconnect, pass an address to connect, too"
+            )
+        return sock
+
+    def without_user_socket(self) -> ClientSockets:
+        """Return a source that opens a new socket each time, and never asks rpcbind."""
+        return ClientSockets(self._source_port)
+
+    def open(self, family: int, kind: int) -> socket.socket:
+        """Return a new socket, bound to the source port.
+
+        Raises `SourcePortUnavailableError`, and OSError.
+        """
+        return next(self.candidates(family, kind))
+
+    def candidates(self, family: int, kind: int) -> Iterator[socket.socket]:
+        """Yield new sockets, bound to each possible source port in turn.
+
+        If an earlier connection to the same server still occupies a port, close that socket and try
+        the next. After the last one, this raises the errors of `open`.
+        """
+        if not self._source_port:
+            yield socket.socket(family, kind)
+            raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
+        name = f"source ports {_RESERVED_PORTS[0]} to {_RESERVED_PORTS[-1]}"
+        for port in _candidate_ports():
+            sock = socket.socket(family, kind)
+            try:
+                if kind == socket.SOCK_STREAM:  # otherwise the port stays in use for a minute
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                sock.bind((_WILDCARDS[family], port))
+            except OSError as error:
+                sock.close()
+                if isinstance(error, PermissionError):
+                    reason = "not permitted; run as root, or with CAP_NET_BIND_SERVICE"
+                    raise SourcePortUnavailableError(f"{name}: {reason}") from None
+                if error.errno != errno.EADDRINUSE:
+                    raise SourcePortUnavailableError(f"{name}: {error.strerror}") from error
+            else:
+                yield sock
+        raise SourcePortUnavailableError(f"{name}: in use; try again later")
+
+
+def _candidate_ports() -> list[int]:
+    """Return the ports to try for "reserved", in order, starting at a random one."""
+    try:
+        with open(BLACKLIST, "rb") as lines:  # noqa: PTH123 (pathlib is slow to load)
+            excluded = {line.partition(b"#")[0].strip() for line in lines}
+    except OSError:
+        excluded = set()
+    ports = [port for port in _RESERVED_PORTS if b"%d" % port not in excluded]
+    start = int.from_bytes(os.urandom(4)) % max(len(ports), 1)
+    return ports[start:] + ports[:start]
+
+
+def _address_and_sockets(
+    address: Address | str | None, source_port: SourcePort, sock: socket.socket | None
+) -> tuple[Address, ClientSockets]:
+    """Return the server's address and the client's sockets, for the arguments of `connect`.
+
+    Raises ValueError for invalid arguments.
+    """
+    if source_port not in {0, "reserved"}:
+        raise ValueError(f"source_port={source_port!r}: use 'reserved', or pass a socket")
+    if address is not None:
+        server = parse_address(address) if isinstance(address, str) else address
+    elif sock is not None:
+        server = _peer_address(sock)
+    else:
+        raise ValueError("connect: nothing to connect to; pass an address or a connected socket")
+    if source_port and server.transport == "unix":
+        raise ValueError(f"{server}: a Unix socket has no source port")
+    locate_again = address.locate_again if isinstance(address, FoundAddress) else None
+    rotation = address if isinstance(address, RotatingAddress) else None
+    can_open = address is not None
+    return server, ClientSockets(source_port, sock, locate_again, rotation, can_open=can_open)
+
+
+def _peer_address(sock: socket.socket) -> Address:
+    try:
+        name = sock.getpeername()
+    except OSError:
+        raise ValueError("sock: not connected; connect it before you pass it") from None
+    if sock.family == getattr(socket, "AF_UNIX", None):
+        return Address("unix", path=str(name))
+    host, port, *_ = name
+    return Address("udp" if sock.type == socket.SOCK_DGRAM else "tcp", host, port)
+
+
+NO_KEEPALIVE: Final = math.inf
+"""The value of `keepalive` that disables keepalive calls."""
+
+RETRANSMIT_AFTER: Final = 0.5
+"""Seconds until a call is retransmitted. The interval doubles each time."""
+
+
+class ClientOptions(TypedDict, total=False):
+    """The arguments that a generated client passes on to `connect`, which explains them."""
+
+    timeout: float
+    max_length: int
+    max_record: int | None
+    max_pending: int
+    strict: bool
+    retransmit_after: float
+    max_datagram: int
+    keepalive: float
+    source_port: SourcePort
+    record_marking: Literal["strict", "lenient"]
+    tls: Tls | None
+    hooks: Iterable[Hook]
+    on_connect: Callable[[Any], object] | None
+    wait_for_ready: bool
+
+
+class ConnectOptions(ClientOptions, total=False):
+    """The arguments of both `connect` functions after the address."""
+
+    auth: ClientAuth | ProtectingAuth | None
+    sock: socket.socket | None
+    program: Version | None
+
+
+class ClientSettings(NamedTuple):
+    """The settings of one client, made from the address and `ConnectOptions`.
+
+    `protecting_auth` is `auth` if that protects each call, as RPCSEC_GSS does. Otherwise `core`
+    sends the credentials. `tls_host` is the host that the user has named. Certificates are
+    checked against it, because anyone on the network can forge the address in rpcbind's reply.
+    """
+
+    address: Address
+    sockets: ClientSockets
+    core: ClientCore
+    timeout: float
+    max_record: int
+    retransmit_after: float
+    max_datagram: int
+    keepalive: float
+    lenient: bool
+    auth: ClientAuth | ProtectingAuth | None
+    protecting_auth: ProtectingAuth | None
+    tls: TlsContexts | None
+    tls_host: str
+    program: Version | None
+    hooks: tuple[Hook, ...]
+    on_connect: Callable[[Any], object] | None
+    wait_for_ready: bool
+
+    @property
+    def probe(self) -> Procedure[[], None]:
+        """Procedure 0 of `program`, or else of rpcbind: a server replies even if it lacks that."""
+        program = self.program
+        return null_procedure(*((program.program, program.number) if program else (100000, 2)))
+
+    def for_probe(self, deadline: float) -> ClientSettings:
+        """Return the settings for a connection that only carries a *probe*, a call of `probe`.
+
+        A connection alone does not show that a server is ready, as port proxies always accept one.
+        The user's connection cannot carry the probe, as some servers close after each call.
+        """
+        return self._replace(
+            sockets=self.sockets.without_user_socket(),
+            core=ClientCore(),
+            timeout=deadline - monotonic(),
+            on_connect=None,
+            wait_for_ready=False,
+        )
+
+
+def _check_options(options: ConnectOptions) -> None:
+    check_timeout(options["timeout"])
+    # With an interval of 0, the client would flood the server.
+    check_seconds("retransmit_after", options["retransmit_after"], minimum=0.001)
+    check_seconds("keepalive", options["keepalive"], minimum=0.001)
+    check_integer("max_length", options["max_length"], minimum=1)
+    check_integer("max_pending", options["max_pending"], minimum=1)
+    check_integer("max_datagram", options["max_datagram"], minimum=1)
+    if options["max_record"] is not None:
+        check_integer("max_record", options["max_record"], minimum=1)
+    check_flag("strict", options["strict"])
+    check_flag("wait_for_ready", options["wait_for_ready"])
+    check_list("hooks", options["hooks"])
+    if options["on_connect"] is not None:
+        check_function("on_connect", options["on_connect"])
+
+
+def settings_for(
+    address: Address | str | None, **options: Unpack[ConnectOptions]
+) -> ClientSettings:
+    """Return the settings for all arguments of `connect`. Raises TypeError and ValueError."""
+    auth, tls, record_marking = options["auth"], options["tls"], options["record_marking"]
+    _check_options(options)
+    check_auth(auth, can_protect=True)
+    if record_marking not in {"strict", "lenient"}:
+        raise ValueError(f"record_marking: 'strict' or 'lenient', not {record_marking!r}")
+    server, sockets = _address_and_sockets(address, options["source_port"], options["sock"])
+    if options["on_connect"] is not None and server.transport == "udp":
+        raise ValueError(f"{server}: on_connect needs TCP or a Unix socket, as UDP never connects")
+    hooks, limit = tuple(options["hooks"]), options["max_length"]
+    protecting_auth: ProtectingAuth | None = None
+    if auth is not None and hasattr(auth, "session"):  # only a `ProtectingAuth` has sessions
+        protecting_auth, auth = cast("ProtectingAuth", auth), None
+    core_type = core_class(wrapped=bool(hooks or protecting_auth))
+    core = core_type(
+        auth, limit=limit, max_pending=options["max_pending"], strict=options["strict"]
+    )
+    core.server = server
+    return ClientSettings(
+        server,
+        sockets,
+        core,
+        options["timeout"],
+        options["max_record"] or max_record_for(limit),
+        options["retransmit_after"],
+        options["max_datagram"],
+        options["keepalive"],
+        lenient=record_marking == "lenient",
+        auth=options["auth"],
+        protecting_auth=protecting_auth,
+        tls=None if tls is None or tls is False else _contexts_for(tls, server),
+        tls_host=address.asked_host if isinstance(address, FoundAddress) else server.host,
+        program=options["program"],
+        hooks=hooks,
+        on_connect=options["on_connect"],
+        wait_for_ready=options["wait_for_ready"],
+    )
+
+
+def core_class(*, wrapped: bool) -> type[ClientCore]:
+    """Return the client core's class: `WrappedCore` for wrapped connections, else `ClientCore`."""
+    if not wrapped:
+        return ClientCore
+    from rpcgen_py.runtime.protocol.wrapped_core import WrappedCore
+
+    return WrappedCore
+
+
+def _contexts_for(tls: Tls, address: Address) -> TlsContexts | None:
+    """Return the contexts for `tls`, or None for a Unix socket. Raises ValueError."""
+    if address.transport == "udp":
+        raise ValueError(f"{address}: UDP has no TLS; use TCP")
+    if address.transport == "unix":
+        return None
+    from rpcgen_py.runtime.tls.session import client_contexts
+
+    return client_contexts(tls)

@@ -1,0 +1,1 @@
+"""The servers. This folder has the rules that `blocking` and `aio` share."""

@@ -1,0 +1,1 @@
+"""The server for asyncio and uvloop. `blocking` has its twin for threads."""

@@ -1,0 +1,1 @@
+"""What the transports and protocols of asyncio need in addition."""

@@ -1,0 +1,1 @@
+"""What blocking sockets need in addition."""

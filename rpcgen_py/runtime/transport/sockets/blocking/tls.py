@@ -1,0 +1,171 @@
+"""TLS over plain sockets, for blocking clients and threaded servers.
+
+`dialer.start_tls` runs the handshake for a client, and `ThreadedPendingHandshake` for a server.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import socket
+import threading
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls, start_server_tls
+from rpcgen_py.runtime.transport.sockets.system import (
+    DONT_WAIT,
+    READABLE,
+    await_events,
+    set_operation_timeout,
+)
+
+if TYPE_CHECKING:
+    from rpcgen_py.runtime.programs.context import Peer
+    from rpcgen_py.runtime.tls.session import TlsContexts, TlsSession
+
+log = rate_limited_logger(__name__)
+
+_RECEIVE_SIZE: Final = 96 * 1024
+"""Size of one `recv`: enough for 64 KiB of data after encryption. Larger buffers are slower."""
+
+_MAX_SEND_SIZE: Final = 1 << 18
+"""Maximum number of bytes to send at once."""
+
+_send, _receive = socket.socket.send, socket.socket.recv
+
+
+class TlsSocket(socket.socket):
+    """A socket with an established TLS session. It takes over `sock`.
+
+    It has the features of a plain socket that this package uses. `send` never waits. It buffers the
+    ciphertext that the kernel does not accept, at most `_MAX_SEND_SIZE`. Until they are sent, the
+    last byte of the data does not count as sent, so that the caller tries again.
+
+    `recv` can return more than `size` bytes, because `poll` would not report data buffered in this
+    object. If only part of a TLS record has arrived, it raises BlockingIOError, as after a timeout.
+    """
+
+    def __init__(self, sock: socket.socket, session: TlsSession) -> None:
+        super().__init__(sock.family, sock.type, sock.proto, fileno=sock.detach())
+        self._session = session
+        self._encrypt, self._decrypt = session.encrypt, session.decrypt
+        self._session_lock = threading.Lock()
+        self._unsent: memoryview | bytes = b""
+        self._owner_pid = os.getpid()
+
+    def send(self, data: Any, flags: int = 0, /) -> int:
+        """Send as much of `data` as possible, and return the number of bytes sent."""
+        with self._session_lock:
+            if self._unsent:
+                self._send_rest()
+                return 1  # the last byte of the earlier data
+            if not data:
+                return 0
+            size = len(data)
+            if size > _MAX_SEND_SIZE:
+                data = memoryview(data)[:_MAX_SEND_SIZE]
+                size = _MAX_SEND_SIZE
+            encrypted = self._encrypt(data)
+            try:
+                sent = _send(self, encrypted, DONT_WAIT)
+            except BlockingIOError:
+                sent = 0
+            if sent == len(encrypted):
+                return size
+            self._unsent = memoryview(encrypted)[sent:]
+            return size - 1
+
+    def _send_rest(self) -> None:
+        """Send the buffered ciphertext.
+
+        Raises BlockingIOError if some of it remains.
+        """
+        self._unsent = self._unsent[_send(self, self._unsent, DONT_WAIT) :]
+        if self._unsent:
+            raise BlockingIOError(errno.EAGAIN, "the peer is not reading")
+
+    def recv(self, size: int, flags: int = 0, /) -> bytes:
+        """Receive and decrypt data."""
+        received = b"" if self._session.ended else _receive(self, _RECEIVE_SIZE, flags & DONT_WAIT)
+        if not received:
+            return b""
+        with self._session_lock:
+            data = self._decrypt(received)
+        if not data and not self._session.ended:
+            raise BlockingIOError(errno.EAGAIN, "only a part of a TLS record has arrived")
+        return data
+
+    def shutdown(self, how: int, /) -> None:
+        """Shut down one or both directions."""
+        if how != socket.SHUT_RD:
+            self._end_session()
+        super().shutdown(how)
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._end_session()
+        super().close()
+
+    def _end_session(self) -> None:
+        """Send `close_notify` to the peer, unless a message is only partly sent."""
+        # A forked child must not end the session of its parent. A signal handler may close the
+        # connection while its own thread holds the lock.
+        if os.getpid() == self._owner_pid and self._session_lock.acquire(blocking=False):
+            with contextlib.suppress(OSError):
+                if not self._unsent:
+                    _send(self, self._session.close(), DONT_WAIT)
+            self._session_lock.release()
+
+
+class ThreadedPendingHandshake:
+    """A connection of a threaded server during its TLS handshake, and until its first call."""
+
+    def __init__(self, sock: socket.socket, peer: Peer) -> None:
+        self._socket = sock
+        self._peer = peer
+
+    def admit(
+        self, contexts: TlsContexts, timeout: float
+    ) -> tuple[socket.socket, Peer, bytes] | None:
+        """Run the handshake, within `timeout` seconds.
+
+        Return the socket to use from now on, the client, and its first data. If the handshake
+        fails, log the reason, close the connection, and return None.
+        """
+        sock, deadline = self._socket, monotonic() + timeout
+        steps = start_server_tls(contexts, self._peer)
+        message = next(steps)
+        try:
+            while (remaining := deadline - monotonic()) > 0:
+                set_operation_timeout(sock, remaining)
+                sock.sendall(message)
+                message = b""
+                if not await_events(sock, READABLE, deadline - monotonic()):
+                    continue
+                if not (data := sock.recv(_RECEIVE_SIZE)):
+                    raise ConnectionResetError("the client has disconnected")
+                message = steps.send(data)
+            raise TimeoutError("the client made no call in time")
+        except StopIteration as stop:
+            admitted: Admitted = stop.value
+            session, data = admitted
+            sock.settimeout(None)
+            peer = peer_with_tls(self._peer, session)
+            return (sock if session is None else TlsSocket(sock, session)), peer, data
+        except TlsAlertError as error:
+            log.warning("%s: TLS failed: %s", self._peer, error)
+            with contextlib.suppress(OSError):
+                sock.sendall(error.alert)
+        except OSError as error:
+            log.info("%s: TLS failed: %s", self._peer, error)
+        self.drop()
+        sock.close()
+        return None
+
+    def drop(self) -> None:
+        """Shut down the connection. Its thread will close it."""
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
