@@ -23,7 +23,7 @@ from rpcgen_py.runtime.rpcbind.locate import (
     parse_registered_address,
     split_host,
 )
-from rpcgen_py.runtime.transport.sockets.system import host_of, resolve
+from rpcgen_py.runtime.transport.sockets.resolver import host_of, resolve
 from rpcgen_py.runtime.wire.address import Address, is_this_host
 
 if TYPE_CHECKING:

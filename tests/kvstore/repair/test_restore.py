@@ -303,7 +303,7 @@ def test_interrupted_save_leaves_no_file(tmp_path: Path, number: signal.Signals)
 INTERRUPTED_BEFORE_CONNECTING = """
 import os, signal, sys
 from kvstore.cli.main import PROGRAM
-from rpcgen_py.runtime.transport.client.options import ClientSockets
+from rpcgen_py.runtime.transport.sockets.source import ClientSockets
 create = ClientSockets.candidates
 def candidates(self, family, kind):
     for sock in create(self, family, kind):

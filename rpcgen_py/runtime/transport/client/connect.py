@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.auth.flavor import ClientAuth, ProtectingAuth
     from rpcgen_py.runtime.programs.program import Version
     from rpcgen_py.runtime.protocol.hooks import Hook
-    from rpcgen_py.runtime.transport.client.options import ClientSettings, SourcePort, Tls
+    from rpcgen_py.runtime.transport.client.options import ClientSettings, Tls
+    from rpcgen_py.runtime.transport.sockets.source import SourcePort
     from rpcgen_py.runtime.wire.address import Address
 
 # The other transports are imported only when they are needed, so that short commands start quickly.

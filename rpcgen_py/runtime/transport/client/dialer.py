@@ -14,7 +14,6 @@ import sys
 from contextlib import contextmanager, suppress
 from copy import copy
 from functools import partial
-from selectors import EVENT_READ, EVENT_WRITE
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -30,7 +29,8 @@ from rpcgen_py.runtime.errors import (
 )
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import connect_with
-from rpcgen_py.runtime.transport.sockets.system import reason_of, reraise_signal_error
+from rpcgen_py.runtime.transport.sockets.system import reason_of
+from rpcgen_py.runtime.transport.sockets.tls import start_tls
 from rpcgen_py.runtime.transport.sockets.waiting import Waiter, result_of
 from rpcgen_py.runtime.wire.address import is_this_host, parse_address
 
@@ -38,9 +38,8 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Awaitable, Callable, Coroutine, Iterator
 
-    from rpcgen_py.runtime.programs.program import Version
-    from rpcgen_py.runtime.tls.session import TlsContexts, TlsSession
-    from rpcgen_py.runtime.transport.client.blocking.sharing import LoopBinding
+    from rpcgen_py.runtime.tls.session import TlsSession
+    from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.wire.address import Address
 
@@ -133,39 +132,6 @@ def expecting_reply(server: object) -> Iterator[None]:
         raise ConnectError(f"not ready: {error.reason}", server=server) from error
     except RpcError:
         pass
-
-
-async def start_tls(
-    waiter: Waiter,
-    sock: socket.socket,
-    address: Address,
-    contexts: TlsContexts,
-    program: Version | None,
-    deadline: float,
-) -> TlsSession | None:
-    """Run a client's handshake over a non-blocking socket. Raises `ConnectError`.
-
-    Return None if the server has no TLS, and none is required.
-    """
-    from rpcgen_py.runtime.tls.session import TlsAlertError, secure, tls_error
-
-    steps = secure(address, contexts, program)
-    try:
-        unsent = next(steps)
-        for seconds in waiter.time_slices(deadline):
-            if await waiter.select([sock], EVENT_WRITE if unsent else EVENT_READ, seconds):
-                unsent = unsent[sock.send(unsent) :] if unsent else steps.send(sock.recv(1 << 16))
-    except StopIteration as stop:
-        session: TlsSession | None = stop.value
-        return session
-    except TlsAlertError as error:
-        with suppress(OSError):
-            sock.send(error.alert)
-        raise tls_error(address, error) from error
-    except OSError as error:
-        reraise_signal_error(error)
-        raise tls_error(address, error) from error
-    raise tls_error(address, timeout := TimeoutError()) from timeout
 
 
 def halfway_to(deadline: float) -> float:

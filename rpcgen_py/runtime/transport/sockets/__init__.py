@@ -1,1 +1,1 @@
-"""Sockets for clients and servers: resolving, connecting, waiting and TLS. No calls are made here."""
+"""Sockets for clients and servers: resolving, connecting, waiting and TLS."""

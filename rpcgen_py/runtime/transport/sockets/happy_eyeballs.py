@@ -24,19 +24,20 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.runtime.errors import ConnectError
+from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
 from rpcgen_py.runtime.transport.sockets.system import (
     AF_UNIX,
     reason_of,
     reject_self_connection,
     reraise_signal_error,
-    resolve_with,
     set_up_stream,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from rpcgen_py.runtime.transport.client.options import AddrInfo, ClientSockets, SocketAddress
+    from rpcgen_py.runtime.transport.sockets.source import ClientSockets
+    from rpcgen_py.runtime.transport.sockets.system import AddrInfo, SocketAddress
     from rpcgen_py.runtime.transport.sockets.waiting import Waiter
     from rpcgen_py.runtime.wire.address import Address
 

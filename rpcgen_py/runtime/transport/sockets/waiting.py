@@ -131,3 +131,12 @@ def _select(socks: Collection[socket], event: int, seconds: float) -> list[socke
         poller.register(sock, select.POLLIN if is_read else select.POLLOUT)
     ready = dict(poller.poll(max(seconds, 0) * 1000))
     return [sock for sock in socks if sock.fileno() in ready]
+
+
+_MAX_TIMER_DELAY: Final = 1e6
+"""Longest timer delay in seconds (eleven days), since uvloop's timers do not accept infinity."""
+
+
+def clamp_delay(seconds: float) -> float:
+    """Return a delay that event loops accept for timers: neither negative nor infinite."""
+    return min(max(seconds, 0.0), _MAX_TIMER_DELAY)

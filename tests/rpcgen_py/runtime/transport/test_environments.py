@@ -149,7 +149,7 @@ def test_imports_without_linux_features() -> None:
 WITHOUT_STANDARD_LIBRARY = """
 import asyncio, sys
 from rpcgen_py.runtime.protocol.client_core import ClientCore
-from rpcgen_py.runtime.transport.client.aio.link import ClientProtocol
+from rpcgen_py.runtime.transport.client.aio.protocol import ClientProtocol
 
 async def main():
     loop = asyncio.get_running_loop()

@@ -16,8 +16,9 @@ import pytest
 
 import rpcgen_py
 from rpcgen_py.runtime.errors import ConnectError, SourcePortUnavailableError
-from rpcgen_py.runtime.transport.client import options as client_options
-from rpcgen_py.runtime.transport.sockets.system import MAX_LOOKUPS, READABLE, await_events, resolve
+from rpcgen_py.runtime.transport.sockets import source
+from rpcgen_py.runtime.transport.sockets.resolver import MAX_LOOKUPS, resolve
+from rpcgen_py.runtime.transport.sockets.system import READABLE, await_events
 from rpcgen_py.runtime.wire.address import parse_address
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
@@ -215,7 +216,7 @@ def test_blacklisted_ports_are_skipped(
     service_ports = [port for port in candidates if port not in free_ports]
     lines = "".join(f"{port} # a service\n" for port in service_ports)
     (tmp_path / "blacklist").write_text(f"#\n# Services\n\n{lines}")
-    monkeypatch.setattr(client_options, "BLACKLIST", str(tmp_path / "blacklist"))
+    monkeypatch.setattr(source, "BLACKLIST", str(tmp_path / "blacklist"))
     with serving(f"{transport}://0.0.0.0:0") as (_, service, address):
         port = address.rpartition(":")[2]
         for host in range(1, 10):

@@ -11,7 +11,7 @@ from weakref import ref
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError, RemoteSystemError
-from rpcgen_py.runtime.transport.client.blocking.sharing import LoopBinding, wake
+from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding, wake
 from rpcgen_py.runtime.transport.client.datagram_link import (
     RECEIVE_SIZE,
     DatagramLink,
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
 
     from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.transport.client.datagram_link import DatagramSocket
     from rpcgen_py.runtime.transport.client.options import ClientSettings
+    from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -16,7 +16,8 @@ from rpcgen_py.runtime.errors import ConnectError, RpcError
 from rpcgen_py.runtime.protocol.client_core import ClientCore, Retransmission
 from rpcgen_py.runtime.transport.client.datagram_link import to_datagram
 from rpcgen_py.runtime.transport.client.options import RETRANSMIT_AFTER
-from rpcgen_py.runtime.transport.sockets.system import host_of, resolve, set_operation_timeout
+from rpcgen_py.runtime.transport.sockets.resolver import host_of, resolve
+from rpcgen_py.runtime.transport.sockets.system import set_operation_timeout
 from rpcgen_py.runtime.wire.address import Address
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
     from rpcgen_py.runtime.auth.flavor import ClientAuth
     from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.transport.client.options import AddrInfo, SocketAddress
+    from rpcgen_py.runtime.transport.sockets.system import AddrInfo, SocketAddress
 
 R = TypeVar("R")
 

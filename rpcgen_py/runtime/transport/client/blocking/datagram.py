@@ -14,11 +14,11 @@ from rpcgen_py.runtime.transport.client.blocking.sharing import WAKE_TIMEOUT, Sh
 from rpcgen_py.runtime.transport.client.datagram_link import (
     RECEIVE_SIZE,
     DatagramLink,
-    DatagramSocket,
     with_tcp_hint,
 )
 from rpcgen_py.runtime.transport.client.dialer import Dialer
 from rpcgen_py.runtime.transport.connection import close_unreferenced
+from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 from rpcgen_py.runtime.transport.sockets.system import (
     READABLE,
     SHORT_WAIT,

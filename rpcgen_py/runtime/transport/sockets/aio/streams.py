@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.transport.client.options import ClientSockets
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import connect_with
-from rpcgen_py.runtime.transport.sockets.system import peer_of, resolve_with
+from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
+from rpcgen_py.runtime.transport.sockets.source import ClientSockets
+from rpcgen_py.runtime.transport.sockets.system import peer_of
 from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter
 
 if TYPE_CHECKING:
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from rpcgen_py.runtime.programs.context import Peer
-    from rpcgen_py.runtime.transport.client.options import AddrInfo
+    from rpcgen_py.runtime.transport.sockets.system import AddrInfo
     from rpcgen_py.runtime.wire.address import Address, Transport
 
 log = rate_limited_logger(__name__)

@@ -1,7 +1,4 @@
-"""TLS over plain sockets, for blocking clients and threaded servers.
-
-`dialer.start_tls` runs the handshake for a client, and `ThreadedPendingHandshake` for a server.
-"""
+"""TLS over plain sockets, for blocking clients and threaded servers, after the handshake."""
 
 from __future__ import annotations
 
@@ -10,25 +7,15 @@ import errno
 import os
 import socket
 import threading
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls, start_server_tls
-from rpcgen_py.runtime.transport.sockets.system import (
-    DONT_WAIT,
-    READABLE,
-    await_events,
-    set_operation_timeout,
-)
+from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT
 
 if TYPE_CHECKING:
-    from rpcgen_py.runtime.programs.context import Peer
-    from rpcgen_py.runtime.tls.session import TlsContexts, TlsSession
+    from rpcgen_py.runtime.tls.session import TlsSession
 
-log = rate_limited_logger(__name__)
 
-_RECEIVE_SIZE: Final = 96 * 1024
+RECEIVE_SIZE: Final = 96 * 1024
 """Size of one `recv`: enough for 64 KiB of data after encryption. Larger buffers are slower."""
 
 _MAX_SEND_SIZE: Final = 1 << 18
@@ -89,7 +76,7 @@ class TlsSocket(socket.socket):
 
     def recv(self, size: int, flags: int = 0, /) -> bytes:
         """Receive and decrypt data."""
-        received = b"" if self._session.ended else _receive(self, _RECEIVE_SIZE, flags & DONT_WAIT)
+        received = b"" if self._session.ended else _receive(self, RECEIVE_SIZE, flags & DONT_WAIT)
         if not received:
             return b""
         with self._session_lock:
@@ -118,54 +105,3 @@ class TlsSocket(socket.socket):
                 if not self._unsent:
                     _send(self, self._session.close(), DONT_WAIT)
             self._session_lock.release()
-
-
-class ThreadedPendingHandshake:
-    """A connection of a threaded server during its TLS handshake, and until its first call."""
-
-    def __init__(self, sock: socket.socket, peer: Peer) -> None:
-        self._socket = sock
-        self._peer = peer
-
-    def admit(
-        self, contexts: TlsContexts, timeout: float
-    ) -> tuple[socket.socket, Peer, bytes] | None:
-        """Run the handshake, within `timeout` seconds.
-
-        Return the socket to use from now on, the client, and its first data. If the handshake
-        fails, log the reason, close the connection, and return None.
-        """
-        sock, deadline = self._socket, monotonic() + timeout
-        steps = start_server_tls(contexts, self._peer)
-        message = next(steps)
-        try:
-            while (remaining := deadline - monotonic()) > 0:
-                set_operation_timeout(sock, remaining)
-                sock.sendall(message)
-                message = b""
-                if not await_events(sock, READABLE, deadline - monotonic()):
-                    continue
-                if not (data := sock.recv(_RECEIVE_SIZE)):
-                    raise ConnectionResetError("the client has disconnected")
-                message = steps.send(data)
-            raise TimeoutError("the client made no call in time")
-        except StopIteration as stop:
-            admitted: Admitted = stop.value
-            session, data = admitted
-            sock.settimeout(None)
-            peer = peer_with_tls(self._peer, session)
-            return (sock if session is None else TlsSocket(sock, session)), peer, data
-        except TlsAlertError as error:
-            log.warning("%s: TLS failed: %s", self._peer, error)
-            with contextlib.suppress(OSError):
-                sock.sendall(error.alert)
-        except OSError as error:
-            log.info("%s: TLS failed: %s", self._peer, error)
-        self.drop()
-        sock.close()
-        return None
-
-    def drop(self) -> None:
-        """Shut down the connection. Its thread will close it."""
-        with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)

@@ -7,7 +7,7 @@ from itertools import product
 from unittest.mock import Mock
 
 from rpcgen_py.runtime.protocol.client_core import ClientCore
-from rpcgen_py.runtime.transport.client.aio.link import ClientProtocol
+from rpcgen_py.runtime.transport.client.aio.protocol import ClientProtocol
 from tests.rpcgen_py.runtime.transport.service import ECHO
 
 
