@@ -109,10 +109,7 @@ def connect(
     `hooks` run around each call (see `Hook`).
 
     `on_connect` is called with the connection right away, and after every reconnect, before any
-    other call is made. Use it to log in, or to subscribe to events. If it calls `connection.serve`,
-    the client does not wait for the next call: it reconnects as soon as the connection is lost,
-    and runs `on_connect` in another thread. Set `keepalive`, too, to notice a broken network. In
-    asyncio, `on_connect` can be a coroutine function.
+    other call is made. Use it to log in, for example.
 
     Raises TypeError or ValueError for invalid arguments, and `ConnectError` if it cannot connect.
     Over UDP, only the first call detects that there is no server.
@@ -132,18 +129,30 @@ async def _open(inner: Any, settings: ClientSettings) -> Any:
     """Open a client. Return it, wrapped if it has hooks or a login."""
     deadline, connection = monotonic() + settings.timeout, inner
     if settings.hooks or settings.protecting_auth is not None:
-        from rpcgen_py.runtime.transport.client.blocking.wrapped import wrap
-
-        auth = settings.protecting_auth
-        connection = wrap(inner, settings.core, settings.address, settings.hooks, auth)
+        connection = _wrap(inner, settings)
     if settings.on_connect is not None:
-        inner.subscription.connection = ref(connection)
+        settings.on_connect.connection = ref(connection)
     try:
         await result_of(inner.open(deadline))
     except BaseException:  # even if the task is cancelled
         await result_of(connection.close())
         raise
     return connection
+
+
+def _wrap(inner: Connection | AsyncConnection, settings: ClientSettings) -> Any:
+    from rpcgen_py.runtime.protocol.hooks import ClientHooks
+    from rpcgen_py.runtime.transport.client.login import Login
+
+    hooks = ClientHooks(settings.hooks, settings.address)
+    login = Login(inner, settings.core, settings.protecting_auth)
+    if isinstance(inner, Connection):
+        from rpcgen_py.runtime.transport.client.blocking.wrapped import WrappedConnection
+
+        return WrappedConnection(inner, hooks, login)
+    from rpcgen_py.runtime.transport.client.aio.wrapped import AsyncWrappedConnection
+
+    return AsyncWrappedConnection(inner, hooks, login)
 
 
 class PendingConnection(Coroutine[Any, Any, AsyncConnection]):
@@ -205,6 +214,10 @@ def connect_async(
 
     Await the result, or use it with `async with`. The arguments are those of `connect`.
 
+    `on_connect` can be a coroutine function. To subscribe to events there, call `connection.serve`.
+    The client then reconnects as soon as the connection is lost, without waiting for the next call.
+    Set `keepalive`, too, to notice a broken network.
+
     Raises TypeError or ValueError for invalid arguments, and `ConnectError` if it cannot connect.
     Over UDP, only the first call detects that there is no server.
     """
@@ -245,4 +258,6 @@ def preload_client(*, is_async: bool, tls: bool, auth: bool) -> None:
     if tls:
         import_module("rpcgen_py.runtime.transport.sockets.blocking.tls")
     if auth:
-        import_module("rpcgen_py.runtime.transport.client.blocking.wrapped")
+        import_module("rpcgen_py.runtime.protocol.hooks")
+        side = "aio" if is_async else "blocking"
+        import_module(f"rpcgen_py.runtime.transport.client.connect.{side}.wrapped")

@@ -19,12 +19,8 @@ from rpcgen_py.runtime.errors import (
     RemoteSystemError,
     ReplyTimeout,
 )
-from rpcgen_py.runtime.programs.program import null_procedure
 from rpcgen_py.runtime.protocol.client_core import Retransmission
-from rpcgen_py.runtime.transport.client.dialer import halfway_to
 from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
-from rpcgen_py.runtime.transport.sockets.happy_eyeballs import find_responding_address
-from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
 from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT, reason_of, reraise_signal_error
 from rpcgen_py.runtime.wire.precomputed_headers import MARK_SIZE, MAX_DATAGRAM
 
@@ -33,7 +29,8 @@ if TYPE_CHECKING:
 
     from rpcgen_py.runtime.programs.program import Procedure
     from rpcgen_py.runtime.protocol.client_core import PendingCall
-    from rpcgen_py.runtime.transport.client.dialer import Dialer
+    from rpcgen_py.runtime.transport.client.options import ClientSettings
+    from rpcgen_py.runtime.transport.client.server_address import ServerAddress
     from rpcgen_py.runtime.transport.sockets.system import AddrInfo
 
 R = TypeVar("R")
@@ -47,7 +44,7 @@ _MAX_QUEUED: Final = 4096
 
 
 class DatagramLink:
-    """A client's socket, the address that it sends to, and the calls in flight. It never waits.
+    """A client's UDP socket to `server`, and the calls in flight on it. It never waits for a reply.
 
     The connection waits for datagrams, and passes them to `handle`. It gets each new socket through
     `on_open`, and must close it in `on_close`.
@@ -55,18 +52,17 @@ class DatagramLink:
 
     def __init__(
         self,
-        dialer: Dialer,
+        settings: ClientSettings,
+        server: ServerAddress,
         on_open: Callable[[DatagramSocket], object],
         on_close: Callable[[DatagramSocket], object],
     ) -> None:
         self.socket: DatagramSocket | None = None
-        self.addrinfo: AddrInfo | None = None  # None until `open`
-        self._candidates: list[AddrInfo] = []  # several addresses, until the first call chooses one
-        self._dialer = dialer
-        self._core = dialer.settings.core
-        self._sockets = dialer.settings.sockets
-        self._max_datagram = dialer.settings.max_datagram
-        self.retransmit_after = dialer.settings.retransmit_after
+        self._server = server
+        self._core = settings.core
+        self._sockets = settings.sockets
+        self._max_datagram = settings.max_datagram
+        self.retransmit_after = settings.retransmit_after
         self._on_open = on_open
         self._on_close = on_close
         self._core.on_call = WeakMethod(self._reject_call)
@@ -75,19 +71,15 @@ class DatagramLink:
 
     def start_call(self, procedure: Procedure[..., R], args: bytes) -> PendingCall[R]:
         """Send a call and register it. Raises `NotSentError`."""
-        pending = self._core.start_call(procedure, args)
-        try:
-            self.transmit(pending.message)
-        except BaseException:
-            self._core.forget(pending)
-            raise
+        pending = self._core.new_call(procedure, args)
+        self.transmit(pending.message)
         self.expect_reply(pending, monotonic())
         return pending
 
     def expect_reply(self, pending: PendingCall[Any], now: float) -> None:
-        """Begin to retransmit a call that was sent `now`."""
-        pending.sent = True
+        """Register a call that was sent `now`, and begin to retransmit it."""
         pending.retransmission = Retransmission(now, self.retransmit_after)
+        self._core.expect_reply(pending)
 
     def transmit(self, message: bytes) -> None:
         """Send a call once. Raises `NotSentError`."""
@@ -106,7 +98,7 @@ class DatagramLink:
                 if attempt == 1 and self._sockets.can_open:
                     self._close_socket()
                 elif attempt > 0:
-                    raise NotSentError(reason_of(error), server=self._dialer.address) from error
+                    raise NotSentError(reason_of(error), server=self._server.current) from error
             else:
                 return
 
@@ -116,7 +108,7 @@ class DatagramLink:
         for pending in list(self._core.pending.values()):  # another thread may forget a call
             pending.retransmission.count += 1  # an error may now concern this message instead
 
-    def repeat_if_due(self, pending: PendingCall[Any], now: float) -> float:
+    def retransmit_if_due(self, pending: PendingCall[Any], now: float) -> float:
         """Retransmit a call in flight if it is time. Return when it is time again."""
         retransmission = pending.retransmission
         if now >= retransmission.due_time:
@@ -128,7 +120,7 @@ class DatagramLink:
     def time_out(self, pending: PendingCall[Any]) -> ReplyTimeout:
         """Return the error for a call that got no reply. The next one looks up the server again."""
         self._core.may_have_moved = True
-        address = self._dialer.address
+        address = self._server.current
         return ReplyTimeout(f"{pending.procedure.name}: {address} did not reply in time")
 
     def handle(self, received: bytes | OSError) -> None:
@@ -161,60 +153,34 @@ class DatagramLink:
             is_only_message = len(calls) == 1 and call.retransmission.count == 1
             is_undelivered = is_only_message and not self._core.closed
             error_class = ConnectError if is_undelivered else ConnectionLostError
-            problem = error_class(reason_of(error), server=self._dialer.address)
+            problem = error_class(reason_of(error), server=self._server.current)
             problem.__cause__ = error
-            self._dialer.add_advice(problem)
+            self._server.add_advice(problem)
             self._core.fail(call, problem)
 
     def _reject_call(self, data: bytes, start: int, end: int) -> None:
         """Reject a call from the server, because a client has no handlers over UDP."""
-        from rpcgen_py.runtime.programs.context import Peer
-        from rpcgen_py.runtime.protocol.server_core import ServerConnection, ServerCore
+        from rpcgen_py.runtime.protocol.server_core import reject_call
 
-        reply = ServerCore().accept(data, start, end, ServerConnection(Peer("udp")))
-        if isinstance(reply, bytes):
+        if (reply := reject_call(data, start, end)) is not None:
             with suppress(NotSentError):
                 self.transmit_one_way(reply)
 
-    # ------------------------------------------------------------------ the address and the socket
+    # ------------------------------------------------------------------ the socket
 
     async def open(self, deadline: float) -> None:
-        """Resolve the server's address, for `Dialer.connect`. Raises `ConnectError`."""
-        addrinfos = await resolve_with(self._dialer.waiter, self._dialer.address, deadline)
-        if len(addrinfos) == 1 or self.addrinfo is None:
-            self._change_address(addrinfos[0])
-        # With several addresses, the next call chooses one, as it knows the program to probe.
-        self._core.may_have_moved = len(addrinfos) > 1 and not self._sockets.has_user_socket
-        self._candidates = addrinfos if self._core.may_have_moved else []
-        if self.socket is None and not self._candidates:
+        """Find the server and open a socket, for `Dialer.connect`. Raises `ConnectError`."""
+        await self._server.resolve(deadline, self._leave_server)
+        if self.socket is None and not self._core.may_have_moved:
             self.open_socket()
 
-    async def choose_address(self, procedure: Procedure[..., Any], deadline: float) -> None:
-        """Choose one of the host's addresses. Except after `open`, look them up again.
+    async def follow_server(self, procedure: Procedure[..., Any], deadline: float) -> None:
+        """Look for the server of `procedure`, and send later calls to where it is."""
+        await self._server.choose(procedure, deadline, self._leave_server)
 
-        `procedure` can be any procedure of the server's program.
-        """
-        addrinfos, self._candidates, dialer = self._candidates, [], self._dialer
-        with suppress(ConnectError):  # keep the old address
-            if not addrinfos:
-                await dialer.ask_rpcbind(deadline)
-                addrinfos = await resolve_with(dialer.waiter, dialer.address, halfway_to(deadline))
-            addrinfo: AddrInfo | None = addrinfos[0]
-            if len(addrinfos) > 1:
-                null = null_procedure(procedure.program, procedure.version)
-                call = self._core.encode(null, b"")[1][MARK_SIZE:]
-                addrinfo = await find_responding_address(
-                    dialer.waiter, addrinfos, call, halfway_to(deadline), DatagramSocket
-                )
-            if addrinfo is not None:
-                self._change_address(addrinfo)
-        self._core.may_have_moved = False
-
-    def _change_address(self, addrinfo: AddrInfo) -> None:
-        """Set the server's address. If it is new, calls fail, as two servers could execute them."""
-        if self.addrinfo not in (None, addrinfo):
-            self.disconnect("the server's address has changed")
-        self.addrinfo = addrinfo
+    def _leave_server(self) -> None:
+        """Fail the calls in flight, as two servers could execute them if they were resent."""
+        self.disconnect("the server's address has changed")
 
     def open_socket(self) -> DatagramSocket:
         """Open a socket. Raises `ConnectError`."""
@@ -222,12 +188,12 @@ class DatagramLink:
         if user_socket is not None:
             sock = DatagramSocket(user_socket)
         else:
-            family, sockaddr = cast("AddrInfo", self.addrinfo)
+            family, sockaddr = cast("AddrInfo", self._server.addrinfo)
             try:
                 sock = DatagramSocket(self._sockets.open(family, socket.SOCK_DGRAM), sockaddr)
             except OSError as error:
                 reraise_signal_error(error)
-                raise ConnectError(reason_of(error), server=self._dialer.address) from error
+                raise ConnectError(reason_of(error), server=self._server.current) from error
         self.socket = sock
         self._on_open(sock)
         return sock
@@ -235,7 +201,7 @@ class DatagramLink:
     def disconnect(self, reason: str = "closed by this client") -> None:
         """Close the socket, and fail all calls. The next call opens a new one."""
         self._close_socket()
-        self._core.disconnect(reason, server=self._dialer.address)
+        self._core.disconnect(reason, server=self._server.current)
 
     def _close_socket(self) -> None:
         if self.socket is not None:

@@ -1,31 +1,21 @@
-"""The parts of a client's connection over TCP or a Unix socket that do no I/O.
+"""The rules for a client's links over TCP or a Unix socket, without I/O.
 
 A connection sends its calls over a *link*: one socket, which never reconnects. `Links` knows which
-one takes new calls, `Keepalive` when to give up on a silent server, and `Subscription` when to
-reconnect without waiting for a call. The connections in `blocking` and `aio` own these parts.
+one takes new calls, and `Keepalive` when to give up on a silent server.
 
-    no link ── a call, or `must_reconnect` ─► current link ── lost, or interrupted ─► closed
-                                                   │ the server is silent, or has moved  ▲
-                                                   └─► retired link ── its calls end ────┘
+    no link ── a call ─► current link ── lost, or interrupted ─► closed
+                              │ the server is silent, or has moved  ▲
+                              └─► retired link ── its calls end ────┘
 """
 
 from __future__ import annotations
 
 import math
-from contextlib import contextmanager
-from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
-from _sunrpc_stdlib.forks import run_in_child
-from rpcgen_py.runtime.errors import ConnectError, OnConnectError
-from rpcgen_py.runtime.transport.client.dialer import NO_REPLY_ERRORS, Backoff
-
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
-    from rpcgen_py.runtime.protocol.server_core import Handler, ServerCore
-    from rpcgen_py.runtime.transport.client.dialer import Dialer
 
 LARGE_TRANSFER: Final = 4096
 """Number of undelivered bytes above which a partial delivery counts as progress.
@@ -35,9 +25,6 @@ Fewer bytes arrive quickly even on a slow link.
 
 _MAX_INTERVAL_FACTOR: Final = 4
 """Longest time between keepalive calls, as a multiple of `keepalive`."""
-
-_STABLE_AFTER: Final = 5.0
-"""Seconds that a link must have lasted for a subscriber to reconnect at once."""
 
 
 class Keepalive:
@@ -111,7 +98,7 @@ class AnyLink(Protocol):
     def retire(self) -> None:
         """Keep the calls in flight, and leave the connection's core to the next link."""
 
-    def abort(self, reason: str) -> object:
+    def abort(self, reason: str) -> None:
         """Close the link at once. Calls in flight fail with `reason`."""
 
     def abandon(self) -> None:
@@ -164,94 +151,14 @@ class Links(Generic[L]):
             link.retire()
             self.current = None
 
+    def abort_current(self, reason: str) -> None:
+        """Close the current link at once, so that the next call opens a new one."""
+        if self.current is not None:
+            self.current.abort(reason)
+        self.current = None
+
     def abandon(self) -> None:
         """Leave all links to the parent process, or to a closed event loop."""
         for link in self:
             link.abandon()
         self.current, self.retired = None, []
-
-
-class Subscription:
-    """What a client sets up on each new link: `on_connect`, and the `programs` that it serves.
-
-    A client that has both is a *subscriber*. It reconnects as soon as its link is lost.
-    """
-
-    connection: Callable[[], object]
-    """A weak reference to the user's connection, which may wrap the owner of this object."""
-
-    def __init__(self, dialer: Dialer, links: Links[L]) -> None:
-        self.programs: ServerCore | None = None
-        self._dialer = dialer
-        self._links = links
-        self._core = dialer.settings.core
-        self._on_connect = dialer.settings.on_connect
-        self._backoff = Backoff()
-        self._connected_at: float | None = None
-
-    def programs_with(self, handler: Handler, program: int | None, limit: int) -> ServerCore:
-        """Return the programs that the server can call, after adding `handler` to them."""
-        from rpcgen_py.runtime.transport.server.limits import make_server_core
-
-        programs = self.programs or make_server_core(self._dialer.settings.hooks, limit=limit)
-        programs.add(handler, program, replace_old=True)
-        return programs
-
-    def call_on_connect(self) -> object:
-        """Call `on_connect`, in a block of `renewing`. In asyncio, it may return an awaitable."""
-        connection = self.connection()
-        return None if connection is None or not self._on_connect else self._on_connect(connection)
-
-    @contextmanager
-    def renewing(self, reported: type[Exception]) -> Iterator[None]:
-        """Drop the new link if `on_connect` fails in the block.
-
-        `connect` raises its errors as they are. A call turns `reported` ones into `ConnectError`.
-        """
-        try:
-            yield
-        except BaseException as error:
-            if self._links.current is not None:
-                self._links.current.abort("on_connect failed")
-            self._links.current = None
-            message, server = f"on_connect failed: {error}", self._dialer.address
-            if isinstance(error, NO_REPLY_ERRORS):
-                raise ConnectError(message, server=server) from error
-            if self._connected_at is not None and isinstance(error, reported):
-                raise OnConnectError(message, server=server) from error
-            raise
-        self._connected_at = monotonic()
-
-    @property
-    def must_reconnect(self) -> bool:
-        """True if the client is a subscriber, but is disconnected."""
-        is_subscriber = self._on_connect is not None and self.programs is not None
-        link = self._links.current
-        return is_subscriber and (link is None or link.is_closed) and not self._core.closed
-
-    def reconnect_delay(self, error: BaseException | None = None) -> float:
-        """Return the seconds until a client that `must_reconnect` tries it. Log the last `error`.
-
-        The delay also grows if the server accepts each connection, but soon closes it.
-        """
-        if error is not None:
-            _warn("%s; trying again", error)
-        if self._connected_at is not None:
-            if monotonic() - self._connected_at > _STABLE_AFTER:
-                self._backoff = Backoff()
-            self._connected_at = math.inf
-        return self._backoff.next()
-
-    def after_fork(self, reconnect: Callable[[], object] | None = None) -> None:
-        """Let a subscriber `reconnect` in a forked child, or say that it gets no calls there."""
-        if reconnect is not None and self.must_reconnect:
-            run_in_child(reconnect)
-        elif self.programs is not None and not self._core.closed:
-            text = "%s: after a fork, only the parent gets the server's calls; connect in the child"
-            run_in_child(partial(_warn, text, self._dialer.address))
-
-
-def _warn(message: str, subject: object) -> None:
-    from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
-
-    rate_limited_logger(__name__).warning(message, subject)

@@ -33,7 +33,7 @@ class Login:
     Without `auth` there is no session, and calls are not protected.
     """
 
-    def __init__(self, inner: Any, core: ClientCore, auth: ProtectingAuth | None) -> None:
+    def __init__(self, inner: Any, core: ClientCore, auth: ProtectingAuth | None = None) -> None:
         self._auth = auth
         self._inner = inner
         self._core = core

@@ -27,6 +27,7 @@ from _sunrpc_stdlib.guards.options import (
 )
 from rpcgen_py.runtime.programs.program import check_auth, null_procedure
 from rpcgen_py.runtime.protocol.client_core import ClientCore
+from rpcgen_py.runtime.transport.client.on_connect import OnConnect
 from rpcgen_py.runtime.transport.sockets.address_rotation import RotatingAddress
 from rpcgen_py.runtime.transport.sockets.source import ClientSockets, SourcePort
 from rpcgen_py.runtime.wire.address import Address, FoundAddress, parse_address
@@ -63,10 +64,8 @@ def _address_and_sockets(
         raise ValueError("connect: nothing to connect to; pass an address or a connected socket")
     if source_port and server.transport == "unix":
         raise ValueError(f"{server}: a Unix socket has no source port")
-    locate_again = address.locate_again if isinstance(address, FoundAddress) else None
     rotation = address if isinstance(address, RotatingAddress) else None
-    can_open = address is not None
-    return server, ClientSockets(source_port, sock, locate_again, rotation, can_open=can_open)
+    return server, ClientSockets(source_port, sock, rotation, can_open=address is not None)
 
 
 def _peer_address(sock: socket.socket) -> Address:
@@ -120,6 +119,9 @@ class ClientSettings(NamedTuple):
     `protecting_auth` is `auth` if that protects each call, as RPCSEC_GSS does. Otherwise `core`
     sends the credentials. `tls_host` is the host that the user has named. Certificates are
     checked against it, because anyone on the network can forge the address in rpcbind's reply.
+
+    `address` is where the server was at first; see `ServerAddress`. `locate_again(timeout=...)`
+    asks rpcbind where it is now, and is None if the address did not come from rpcbind.
     """
 
     address: Address
@@ -135,9 +137,10 @@ class ClientSettings(NamedTuple):
     protecting_auth: ProtectingAuth | None
     tls: TlsContexts | None
     tls_host: str
+    locate_again: Callable[..., str] | None
     program: Version | None
     hooks: tuple[Hook, ...]
-    on_connect: Callable[[Any], object] | None
+    on_connect: OnConnect | None
     wait_for_ready: bool
 
     @property
@@ -146,13 +149,15 @@ class ClientSettings(NamedTuple):
         program = self.program
         return null_procedure(*((program.program, program.number) if program else (100000, 2)))
 
-    def for_probe(self, deadline: float) -> ClientSettings:
+    def for_probe(self, address: Address, deadline: float) -> ClientSettings:
         """Return the settings for a connection that only carries a *probe*, a call of `probe`.
 
         A connection alone does not show that a server is ready, as port proxies always accept one.
         The user's connection cannot carry the probe, as some servers close after each call.
         """
         return self._replace(
+            address=address,
+            locate_again=None,
             sockets=self.sockets.without_user_socket(),
             core=ClientCore(),
             timeout=deadline - monotonic(),
@@ -194,7 +199,11 @@ def settings_for(
     protecting_auth: ProtectingAuth | None = None
     if auth is not None and hasattr(auth, "session"):  # only a `ProtectingAuth` has sessions
         protecting_auth, auth = cast("ProtectingAuth", auth), None
-    core_type = core_class(wrapped=bool(hooks or protecting_auth))
+    core_type = ClientCore
+    if hooks or protecting_auth is not None:
+        from rpcgen_py.runtime.protocol.wrapped_core import WrappedCore
+
+        core_type = WrappedCore
     core = core_type(
         auth, limit=limit, max_pending=options["max_pending"], strict=options["strict"]
     )
@@ -213,20 +222,12 @@ def settings_for(
         protecting_auth=protecting_auth,
         tls=None if tls is None or tls is False else _contexts_for(tls, server),
         tls_host=address.asked_host if isinstance(address, FoundAddress) else server.host,
+        locate_again=address.locate_again if isinstance(address, FoundAddress) else None,
         program=options["program"],
         hooks=hooks,
-        on_connect=options["on_connect"],
+        on_connect=None if options["on_connect"] is None else OnConnect(options["on_connect"]),
         wait_for_ready=options["wait_for_ready"],
     )
-
-
-def core_class(*, wrapped: bool) -> type[ClientCore]:
-    """Return the client core's class: `WrappedCore` for wrapped connections, else `ClientCore`."""
-    if not wrapped:
-        return ClientCore
-    from rpcgen_py.runtime.protocol.wrapped_core import WrappedCore
-
-    return WrappedCore
 
 
 def _contexts_for(tls: Tls, address: Address) -> TlsContexts | None:

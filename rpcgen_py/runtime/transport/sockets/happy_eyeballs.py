@@ -21,7 +21,7 @@ from itertools import zip_longest
 from math import inf
 from selectors import EVENT_READ, EVENT_WRITE
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from rpcgen_py.runtime.errors import ConnectError
 from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
@@ -34,8 +34,6 @@ from rpcgen_py.runtime.transport.sockets.system import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from rpcgen_py.runtime.transport.sockets.source import ClientSockets
     from rpcgen_py.runtime.transport.sockets.system import AddrInfo, SocketAddress
     from rpcgen_py.runtime.transport.sockets.waiting import Waiter
@@ -153,24 +151,21 @@ def _finish_connecting(sock: socket.socket) -> socket.socket:
 
 
 async def find_responding_address(
-    waiter: Waiter,
-    addrinfos: list[AddrInfo],
-    call: bytes,
-    deadline: float,
-    wrap_socket: Callable[[socket.socket, SocketAddress], Any],
+    waiter: Waiter, addrinfos: list[AddrInfo], call: bytes, deadline: float
 ) -> AddrInfo | None:
     """Return the first address where a UDP server replies to `call`, a call of procedure 0.
 
     Return None if there is no reply before `deadline`. The call is retransmitted with backoff.
-    `wrap_socket` creates the `DatagramSocket` for a socket and the address to call.
     """
-    candidates: dict[socket.socket, tuple[Any, AddrInfo]] = {}
+    from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
+
+    candidates: dict[socket.socket, tuple[DatagramSocket, AddrInfo]] = {}
     with ExitStack() as stack:
         for family, sockaddr in interleave_families(addrinfos):
             with suppress(OSError):  # there is no route to this address
                 sock = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
                 sock.setblocking(False)
-                candidates[sock] = wrap_socket(sock, sockaddr), (family, sockaddr)
+                candidates[sock] = DatagramSocket(sock, sockaddr), (family, sockaddr)
         max_parallel = 1 if _is_localhost(addrinfos) else None
         untried, pause, next_attempt_at = [*candidates][:max_parallel], ATTEMPT_DELAY, monotonic()
         for seconds in waiter.time_slices(deadline):

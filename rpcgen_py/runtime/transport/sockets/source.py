@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 from rpcgen_py.runtime.errors import ConnectError, SourcePortUnavailableError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from rpcgen_py.runtime.transport.sockets.address_rotation import RotatingAddress
 
@@ -34,21 +34,17 @@ class ClientSockets:
     """The source of a client's sockets.
 
     `sock` is a connected socket supplied by the user, which the client uses first. If `can_open` is
-    true, the client can open others later. `locate_again(timeout=...)` asks rpcbind for the
-    server's current address. It is None if the address did not come from rpcbind. `rotation`
-    orders the addresses of the server's host.
+    true, the client can open others later. `rotation` orders the addresses of the server's host.
     """
 
     def __init__(
         self,
         source_port: SourcePort = 0,
         sock: socket.socket | None = None,
-        locate_again: Callable[..., str] | None = None,
         rotation: RotatingAddress | None = None,
         *,
         can_open: bool = True,
     ) -> None:
-        self.locate_again = locate_again
         self.rotation = rotation
         self._source_port = source_port
         self._sock = sock
@@ -72,7 +68,7 @@ class ClientSockets:
         return sock
 
     def without_user_socket(self) -> ClientSockets:
-        """Return a source that opens a new socket each time, and never asks rpcbind."""
+        """Return a source that opens a new socket each time."""
         return ClientSockets(self._source_port)
 
     def open(self, family: int, kind: int) -> socket.socket:

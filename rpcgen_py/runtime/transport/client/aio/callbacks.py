@@ -1,26 +1,100 @@
-"""Calls from the server to an asyncio client."""
+"""Calls from a server to its asyncio client. The other end is `server.aio.backchannel`.
+
+To answer them, the client borrows parts of the server. Few clients do, so it imports them late.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+import math
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
 
-from rpcgen_py.runtime.protocol.server_core import Call, ServerConnection, ServerCore
-from rpcgen_py.runtime.transport.server.aio.handlers import HandlerRunner
-from rpcgen_py.runtime.transport.server.backchannel import SMALL_CALLS
-from rpcgen_py.runtime.transport.server.limits import Limits
+from _sunrpc_stdlib.forks import run_in_child
+from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.transport.client.dialer import Backoff
 from rpcgen_py.runtime.transport.sockets.system import connected_peer
 from rpcgen_py.runtime.wire.record_marking import RecordError
 
 if TYPE_CHECKING:
-    import asyncio
     import socket
     from collections.abc import Callable
 
+    from rpcgen_py.runtime.protocol.server_core import Call, Handler, ServerCore
+    from rpcgen_py.runtime.transport.client.links import Links
+    from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.wire.address import Transport
 
+_MAX_CALLS: Final = 1024
+"""Maximum number of calls from the server in progress."""
 
-class AsyncCallbacks:
-    """Calls from the server over one connection. `send` sends the replies.
+_STABLE_AFTER: Final = 5.0
+"""Seconds that a link must have lasted for a subscriber to reconnect at once."""
+
+
+class Subscription:
+    """The `programs` that a client lets its server call, on any of its `links`.
+
+    A client that has both these and `on_connect` is a *subscriber*. It would miss calls if it
+    waited for its own next one, so `reconnect` is called soon after its link is lost.
+    """
+
+    def __init__(
+        self, settings: ClientSettings, links: Links[Any], reconnect: Callable[[], None]
+    ) -> None:
+        self.programs: ServerCore | None = None
+        self.connected_at = math.inf  # when `on_connect` last succeeded
+        self._settings = settings
+        self._links = links
+        self._reconnect = reconnect
+        self._backoff = Backoff()
+        self.timer: asyncio.TimerHandle | None = None
+
+    def add(self, handler: Handler, program: int | None, limit: int) -> None:
+        """Let the server call `handler`, as `AsyncConnection.serve` describes."""
+        from rpcgen_py.runtime.transport.server.limits import make_server_core
+
+        programs = self.programs or make_server_core(self._settings.hooks, limit=limit)
+        programs.add(handler, program, replace_old=True)
+        self.programs = programs
+
+    @property
+    def must_reconnect(self) -> bool:
+        """True if the client is a subscriber, but is disconnected."""
+        is_subscriber = self._settings.on_connect is not None and self.programs is not None
+        link = self._links.current
+        return is_subscriber and (link is None or link.is_closed) and not self._settings.core.closed
+
+    def reconnect_later(self, error: BaseException | None = None) -> None:
+        """Schedule `reconnect` if the client `must_reconnect`. Log the last attempt's `error`.
+
+        The delay also grows if the server accepts each connection, but soon closes it.
+        """
+        if not self.must_reconnect:
+            return
+        if error is not None:
+            _warn("%s; trying again", error)
+        if monotonic() - self.connected_at > _STABLE_AFTER:
+            self._backoff = Backoff()
+        self.connected_at = math.inf
+        if self.timer is not None:
+            self.timer.cancel()
+        self.timer = asyncio.get_running_loop().call_later(self._backoff.next(), self._reconnect)
+
+    def after_fork(self) -> None:
+        """Say in a forked child that it gets no calls."""
+        if self.programs is not None and not self._settings.core.closed:
+            text = "%s: after a fork, only the parent gets the server's calls; connect in the child"
+            run_in_child(partial(_warn, text, self._settings.core.server))
+
+
+def _warn(message: str, subject: object) -> None:
+    rate_limited_logger(__name__).warning(message, subject)
+
+
+class Callbacks:
+    """Calls from the server over one link. `send` sends the replies.
 
     Only `programs` can be called. At most 1,024 calls, totalling at most `max_size` bytes, can be
     in progress.
@@ -33,15 +107,16 @@ class AsyncCallbacks:
         transport: Transport,
         send: Callable[[bytes], None],
         max_size: int,
-        loop: asyncio.AbstractEventLoop,
     ) -> None:
+        from rpcgen_py.runtime.protocol.server_core import ServerConnection, ServerCore
+        from rpcgen_py.runtime.transport.server.aio.handlers import HandlerRunner
+        from rpcgen_py.runtime.transport.server.limits import Limits
+
         limits = Limits(
-            max_connections=1,
-            max_queued=SMALL_CALLS,
-            max_record=max_size,
-            max_buffered=max_size,
+            max_connections=1, max_queued=_MAX_CALLS, max_record=max_size, max_buffered=max_size
         )
-        self._runner = HandlerRunner(programs or ServerCore(), limits, SMALL_CALLS, loop)
+        loop = asyncio.get_running_loop()
+        self._runner = HandlerRunner(programs or ServerCore(), limits, _MAX_CALLS, loop)
         self._connection = ServerConnection(connected_peer(sock, transport))
         self._send = send
 
@@ -53,7 +128,7 @@ class AsyncCallbacks:
 
     def _serve(self, record: bytes) -> None:
         call = self._runner.core.accept(record, 0, len(record), self._connection)
-        reply = self._runner.run(call, self._send_reply) if isinstance(call, Call) else call
+        reply = call if isinstance(call, bytes | None) else self._runner.run(call, self._send_reply)
         if isinstance(reply, bytes):  # otherwise there is none, or it comes later
             self._send(reply)
 

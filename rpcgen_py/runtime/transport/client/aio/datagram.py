@@ -11,7 +11,7 @@ from weakref import ref
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError, RemoteSystemError
-from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding, wake
+from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding, join_dialing, wake
 from rpcgen_py.runtime.transport.client.datagram_link import (
     RECEIVE_SIZE,
     DatagramLink,
@@ -26,8 +26,6 @@ from rpcgen_py.runtime.transport.connection import (
 from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
-
     from rpcgen_py.runtime.programs.program import Procedure
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
@@ -56,26 +54,28 @@ class AsyncDatagramConnection(AsyncConnection):
         self._core = settings.core
         self._dialer = Dialer(settings, AsyncWaiter, AsyncDatagramConnection)
         self._reader = _Reader()
-        self._link = DatagramLink(self._dialer, self._reader.start, self._reader.stop)
+        self._server = self._dialer.server
+        self._link = DatagramLink(settings, self._server, self._reader.start, self._reader.stop)
         self._reader.link = ref(self._link)
         self._binding = LoopBinding(self._leave_loop)
-        self._take_options(settings)
+        self._set_options(settings.core.limit, settings.timeout, settings.auth)
         super().__init__()
 
     async def open(self, deadline: float) -> None:
         """Find the server, unless that is done. Raises `NotSentError`."""
         self._binding.enter()
-        if self._link.addrinfo is None:
-            await self._dialer.connect_in_task(self._binding, self._connect, deadline)
+        if self._server.addrinfo is None:
+            await join_dialing(self._binding, self._dialer, self._connect, deadline)
 
-    def _connect(self, deadline: float) -> Coroutine[Any, Any, None]:
+    async def _connect(self, deadline: float) -> None:
+        """Run the dialer. Its task keeps `self` alive, so that `__del__` sees the new socket."""
         deadline = max(deadline, monotonic() + self.timeout)
-        return self._dialer.connect(self._link.open, deadline, self.timeout)
+        await self._dialer.connect(self._link.open, deadline, self.timeout)
 
-    async def _choose_address(self, procedure: Procedure[..., Any], deadline: float) -> None:
+    async def _follow_server(self, procedure: Procedure[..., Any], deadline: float) -> None:
         self._core.check_open()
-        choose = partial(self._link.choose_address, procedure, monotonic() + self.timeout)
-        await self._binding.join(choose, deadline)
+        follow = partial(self._link.follow_server, procedure, monotonic() + self.timeout)
+        await self._binding.join(follow, deadline)
 
     async def call(
         self,
@@ -88,24 +88,24 @@ class AsyncDatagramConnection(AsyncConnection):
         deadline = monotonic() + (self.timeout if timeout is None else timeout)
         if self._binding.task is not None and self._dialer.settings.wait_for_ready:
             # A call that is sent now would be lost.
-            await self._dialer.connect_in_task(self._binding, self._connect, deadline)
+            await join_dialing(self._binding, self._dialer, self._connect, deadline)
         try:
             return await self._call_once(procedure, args, deadline)
         except ConnectError as error:  # the server has not executed the call
             while self._dialer.settings.wait_for_ready:
-                await self._dialer.connect_in_task(self._binding, self._connect, deadline)
+                await join_dialing(self._binding, self._dialer, self._connect, deadline)
                 with suppress(ConnectError):
                     return await self._call_once(procedure, args, deadline)
-            addrinfo = self._link.addrinfo
-            await self._choose_address(procedure, deadline)
-            if self._link.addrinfo == addrinfo:
-                self._dialer.add_advice(error)  # the lookup may have found the reason
+            addrinfo = self._server.addrinfo
+            await self._follow_server(procedure, deadline)
+            if self._server.addrinfo == addrinfo:
+                self._server.add_advice(error)  # the lookup may have found the reason
                 raise
             return await self._call_once(procedure, args, deadline)
 
     async def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
         if self._core.may_have_moved:
-            await self._choose_address(procedure, deadline)
+            await self._follow_server(procedure, deadline)
         self._core.check_can_send(monotonic(), deadline)
         pending = self._link.start_call(procedure, args)
         loop = asyncio.get_running_loop()
@@ -113,7 +113,7 @@ class AsyncDatagramConnection(AsyncConnection):
             while not pending.done:
                 if (now := monotonic()) >= deadline:
                     raise self._link.time_out(pending)
-                seconds = min(self._link.repeat_if_due(pending, now), deadline) - now
+                seconds = min(self._link.retransmit_if_due(pending, now), deadline) - now
                 woken = loop.create_future()
                 pending.notify = partial(wake, woken)
                 timer = loop.call_later(max(seconds, _MIN_DELAY), wake, woken)
@@ -135,7 +135,7 @@ class AsyncDatagramConnection(AsyncConnection):
         self._binding.enter()
         packed = pack_arguments(procedure, self.limit, args, kwargs)
         if self._core.may_have_moved:
-            await self._choose_address(procedure, monotonic() + self.timeout)
+            await self._follow_server(procedure, monotonic() + self.timeout)
         _, message = self._core.encode(procedure, packed)
         self._link.transmit_one_way(message)
 
@@ -151,7 +151,7 @@ class AsyncDatagramConnection(AsyncConnection):
     def __del__(self) -> None:
         notice_fork()
         if not (self._link.socket is None or self._core.closed):
-            close_unreferenced(self, self._dialer.address, self._close_soon)
+            close_unreferenced(self, self._server.current, self._close_soon)
 
     def _close_soon(self) -> None:
         """Close the socket in the loop's thread."""

@@ -34,6 +34,7 @@ class AsyncWrappedConnection(AsyncConnection):
         self._inner = inner
         self._hooks = hooks
         self._login = login
+        self._copy_options(inner)
         self._binding = LoopBinding()
         super().__init__()
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from _sunrpc_stdlib.guards.options import check_integer, check_timeout
 from rpcgen_py.runtime.errors import ConnectError, RpcError
-from rpcgen_py.runtime.protocol.client_core import ClientCore, Retransmission
+from rpcgen_py.runtime.protocol.client_core import ClientCore, PendingCall, Retransmission
 from rpcgen_py.runtime.transport.client.datagram_link import to_datagram
 from rpcgen_py.runtime.transport.client.options import RETRANSMIT_AFTER
 from rpcgen_py.runtime.transport.sockets.resolver import host_of, resolve
@@ -97,7 +97,7 @@ def broadcast(
                 if sockaddr in sources:
                     continue
                 # Each reply completes the call, so register the same xid again for the next one.
-                call = core.expect_reply(xid, procedure, message, deadline=None)
+                core.expect_reply(call := PendingCall(xid, procedure, message, deadline=None))
                 core.receive(data, 0, len(data))
                 core.forget(call)
                 if call.done:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, RemoteSystemError
-from rpcgen_py.runtime.protocol.client_core import RESULT_OFFSET
+from rpcgen_py.runtime.protocol.client_core import RESULT_OFFSET, PendingCall
 from rpcgen_py.runtime.transport.client.blocking.sharing import WAKE_TIMEOUT, SharedConnection
 from rpcgen_py.runtime.transport.client.datagram_link import (
     RECEIVE_SIZE,
@@ -30,7 +30,6 @@ from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.protocol.client_core import PendingCall
     from rpcgen_py.runtime.transport.client.options import ClientSettings
 
 R = TypeVar("R")
@@ -45,13 +44,14 @@ class DatagramConnection(SharedConnection):
 
     def __init__(self, settings: ClientSettings) -> None:
         self._dialer = Dialer(settings, Waiter, DatagramConnection)
-        self._link = DatagramLink(self._dialer, _set_up, DatagramSocket.close)
-        self._take_options(settings)
+        self._server = self._dialer.server
+        self._link = DatagramLink(settings, self._server, _set_up, DatagramSocket.close)
+        self._set_options(settings.core.limit, settings.timeout, settings.auth)
         super().__init__(settings.core)
 
     def open(self, deadline: float) -> None:
         """Find the server, unless that is done. Raises `NotSentError`."""
-        if self._link.addrinfo is None:
+        if self._server.addrinfo is None:
             self._connect(deadline)
 
     def _connect(self, deadline: float) -> None:
@@ -66,10 +66,10 @@ class DatagramConnection(SharedConnection):
                 self._connect(deadline)
                 with suppress(ConnectError):
                     return self._call_once(procedure, args, deadline)
-            addrinfo = self._link.addrinfo
-            run_blocking(self._link.choose_address(procedure, deadline))
-            if self._link.addrinfo == addrinfo:
-                self._dialer.add_advice(error)  # the lookup may have found the reason
+            addrinfo = self._server.addrinfo
+            run_blocking(self._link.follow_server(procedure, deadline))
+            if self._server.addrinfo == addrinfo:
+                self._server.add_advice(error)  # the lookup may have found the reason
                 raise
             return self._call_once(procedure, args, deadline)
 
@@ -83,7 +83,7 @@ class DatagramConnection(SharedConnection):
         received = self._receive(min(deadline - now, link.retransmit_after))
         if type(received) is bytes and core.is_reply_datagram(received, xid):
             return core.unpack(procedure, received, RESULT_OFFSET, len(received))
-        pending = core.expect_reply(xid, procedure, message, deadline)
+        pending = PendingCall(xid, procedure, message, deadline)
         link.expect_reply(pending, now)
         link.handle(received)
         return self._await_result(pending, deadline)
@@ -93,12 +93,12 @@ class DatagramConnection(SharedConnection):
     ) -> PendingCall[R]:
         self._core.check_can_send(monotonic(), deadline)
         if self._core.may_have_moved:
-            run_blocking(self._link.choose_address(procedure, deadline))
+            run_blocking(self._link.follow_server(procedure, deadline))
         return self._link.start_call(procedure, args)
 
     def _send_one_way(self, procedure: Procedure[..., Any], args: bytes, deadline: float) -> None:
         if self._core.may_have_moved:
-            run_blocking(self._link.choose_address(procedure, deadline))
+            run_blocking(self._link.follow_server(procedure, deadline))
         _, message = self._core.encode(procedure, args)
         self._link.transmit_one_way(message)
 
@@ -113,10 +113,10 @@ class DatagramConnection(SharedConnection):
                 now = monotonic()
                 if now >= deadline or pending.xid not in core.pending:  # or has timed out before
                     raise link.time_out(pending)
-                times = [link.repeat_if_due(call, now) for call in list(core.pending.values())]
+                times = [link.retransmit_if_due(call, now) for call in list(core.pending.values())]
                 link.handle(self._receive(min([deadline, *times]) - now))
                 if core.closed:
-                    raise ConnectionLostError("closed by this client", server=self._dialer.address)
+                    raise ConnectionLostError("closed by this client", server=self._server.current)
             return pending.get_result()
         except RemoteSystemError as error:
             raise with_tcp_hint(error) from None
@@ -125,7 +125,10 @@ class DatagramConnection(SharedConnection):
 
     def _receive(self, seconds: float) -> bytes | OSError:
         """Return the next datagram or the network's error, or else b"" after `seconds`."""
-        sock = self._link.socket or self._link.open_socket()
+        if (sock := self._link.socket) is None:
+            if self._core.closed:  # by a signal handler, after the call was sent
+                return b""
+            sock = self._link.open_socket()
         try:
             try:
                 return sock.recv(RECEIVE_SIZE)
@@ -152,7 +155,7 @@ class DatagramConnection(SharedConnection):
     def __del__(self) -> None:
         notice_fork()
         if not (self._link.socket is None or self._core.closed):
-            close_unreferenced(self, self._dialer.address, self.close)
+            close_unreferenced(self, self._server.current, self.close)
 
     def _on_interrupt(self) -> None:
         super()._on_interrupt()

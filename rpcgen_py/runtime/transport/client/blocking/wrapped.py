@@ -16,48 +16,21 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import AuthError, RpcError
-from rpcgen_py.runtime.protocol.hooks import ClientHooks
-from rpcgen_py.runtime.transport.client.aio.wrapped import AsyncWrappedConnection
 from rpcgen_py.runtime.transport.client.blocking.sharing import ConnectionLock
-from rpcgen_py.runtime.transport.client.login import Login
-from rpcgen_py.runtime.transport.connection import (
-    AsyncConnection,
-    CallFuture,
-    Connection,
-    forwarded,
-    pack_arguments,
-)
+from rpcgen_py.runtime.transport.connection import CallFuture, Connection, forwarded, pack_arguments
 from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
-    from rpcgen_py.runtime.auth.flavor import ProtectingAuth
-    from rpcgen_py.runtime.programs.context import Peer
     from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.protocol.client_core import ClientCore, PendingCall
-    from rpcgen_py.runtime.protocol.hooks import Hook, Observation
-    from rpcgen_py.runtime.protocol.server_core import Handler
+    from rpcgen_py.runtime.protocol.client_core import PendingCall
+    from rpcgen_py.runtime.protocol.hooks import ClientHooks, Observation
     from rpcgen_py.runtime.protocol.wrapped_core import CallProcedure
-    from rpcgen_py.runtime.wire.address import Address
+    from rpcgen_py.runtime.transport.client.login import Login
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-
-def wrap(
-    inner: Connection | AsyncConnection,
-    core: ClientCore,
-    peer: Address | Peer,
-    hooks: Iterable[Hook],
-    auth: ProtectingAuth | None = None,
-) -> Any:
-    """Return a connection of the same kind around `inner`, which has `core` and leads to `peer`."""
-    wrapper_class = WrappedConnection if isinstance(inner, Connection) else AsyncWrappedConnection
-    wrapper = wrapper_class(inner, ClientHooks(hooks, peer), Login(inner, core, auth))
-    for name in ("limit", "timeout", "stall_timeout", "keepalive", "_auth", "_tls"):
-        setattr(wrapper, name, getattr(inner, name))
-    return wrapper
 
 
 class WrappedConnection(Connection):
@@ -71,6 +44,7 @@ class WrappedConnection(Connection):
         self._inner = inner
         self._hooks = hooks
         self._login = login
+        self._copy_options(inner)
         self._login_lock = ConnectionLock()
         super().__init__()
 
@@ -135,9 +109,6 @@ class WrappedConnection(Connection):
     def wait(self, pending: PendingCall[R], timeout: float | None) -> R:
         result: R = self._inner.wait(pending, timeout)
         return result
-
-    def serve(self, handler: Handler, *, program: int | None = None) -> None:
-        self._inner.serve(handler, program=program)
 
     def close(self) -> None:
         run_blocking(self._login.close())

@@ -1,31 +1,54 @@
-"""Both ends of calls from a server to its client, for asyncio."""
+"""Calls from an asyncio server to its client, over the client's connection.
+
+The other end is `client.aio.callbacks`.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, ParamSpec, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
 
+from _sunrpc_stdlib.forks import notice_fork
+from rpcgen_py.runtime.errors import ConnectionClosedError, ReplyTimeout
+from rpcgen_py.runtime.protocol.hooks import ClientHooks
+from rpcgen_py.runtime.protocol.wrapped_core import WrappedCore, procedure_for_call
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT, AsyncConnection, pack_arguments
 from rpcgen_py.runtime.transport.sockets.waiting import clamp_delay
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.transport.server.backchannel import CallsToClient
+    from rpcgen_py.runtime.protocol.client_core import PendingCall
+    from rpcgen_py.runtime.protocol.server_core import ServerConnection
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_DISCONNECTED: Final = "the client has disconnected"
 
-class AsyncBackchannel(AsyncConnection):
-    """The backchannel of an asyncio server."""
 
-    def __init__(self, calls: CallsToClient) -> None:
-        self.limit, self.timeout = calls.core.limit, DEFAULT_TIMEOUT
-        self._calls = calls
+class Backchannel(AsyncConnection):
+    """The `Context.backchannel` of one client. `write` sends a message to that client.
+
+    The server's hooks run around each call.
+    """
+
+    def __init__(self, connection: ServerConnection, write: Callable[[bytes], None]) -> None:
+        self._core = WrappedCore()
+        self._connection = connection
+        self._write = write
+        self._hooks = ClientHooks(connection.hooks, connection.peer)
+        self.limit, self.timeout = self._core.limit, DEFAULT_TIMEOUT
+        connection.take_reply = self._core.receive
+        connection.add_cancel_callback(self, partial(self._core.disconnect, _DISCONNECTED))
         super().__init__()
 
     def after_fork(self) -> None:
-        self._calls.after_fork()
+        """Forget the calls in progress, and refuse new ones: the parent reads the replies."""
+        self._core.pending.clear()
+        self._core.closed = True
 
     async def call(
         self,
@@ -33,20 +56,43 @@ class AsyncBackchannel(AsyncConnection):
         args: bytes,
         timeout: float | None = None,  # noqa: ASYNC109 (see `AsyncConnection.call`)
     ) -> R:
-        pending = self._calls.start(procedure, args)
+        with self._hooks.begin(procedure) as observation:
+            self._check_open()
+            observed = procedure_for_call(procedure, args, details=observation.call)
+            pending: PendingCall[R] = self._core.new_call(observed, args)
+            await self._send_and_wait(pending, self.timeout if timeout is None else timeout)
+            observation.succeed(pending.get_result())
+            return pending.result
+
+    async def _send_and_wait(self, pending: PendingCall[R], seconds: float) -> None:
         done = asyncio.Event()
         pending.notify = lambda _: done.set()
+        self._core.expect_reply(pending)
         try:
-            async with asyncio.timeout(clamp_delay(self.timeout if timeout is None else timeout)):
+            self._write(pending.message)
+            async with asyncio.timeout(clamp_delay(seconds)):
                 await done.wait()
         except TimeoutError:
-            raise self._calls.time_out(pending) from None
+            name, peer = pending.procedure.name, self._connection.peer
+            raise ReplyTimeout(f"{name}: {peer} did not reply in time") from None
         finally:
-            self._calls.core.forget(pending)
-        return pending.get_result()
+            self._core.forget(pending)
 
     async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
-        self._calls.send_one_way(procedure, pack_arguments(procedure, self.limit, args, kwargs))
+        packed = pack_arguments(procedure, self.limit, args, kwargs)
+        with self._hooks.begin(procedure) as observation:
+            self._check_open()
+            observed = procedure_for_call(procedure, packed, details=observation.call)
+            _, message = self._core.encode(observed, packed)
+            self._write(message)
+            observation.succeed(None)
+
+    def _check_open(self) -> None:
+        notice_fork()
+        if self._core.closed:
+            raise ConnectionClosedError("the client's connection belongs to the parent process")
+        if self._connection.closed:
+            raise ConnectionClosedError(_DISCONNECTED)
 
     async def close(self) -> None:
         """Do nothing: the client owns the connection."""
