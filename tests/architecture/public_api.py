@@ -56,7 +56,7 @@ def _public_values() -> Iterator[tuple[str, Any]]:
     for module in map(importlib.import_module, MODULES):
         for name in module.__all__:
             value = getattr(module, name)
-            if getattr(value, "__module__", "").startswith(tuple(MODULES)):
+            if getattr(value, "__module__", "").startswith((*MODULES, "_sunrpc_stdlib")):
                 is_function = inspect.isfunction(value)
                 yield f"{module.__name__}.{name}" if is_function else name, value
     yield from ((cls.__name__, cls) for cls in RETURNED_CLASSES)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from hypothesis import settings
 
+import _sunrpc_stdlib
 import kvstore
 import rpcgen_py
 
-CODE = tuple(package.__path__[0] for package in (kvstore, rpcgen_py))
+CODE = tuple(package.__path__[0] for package in (_sunrpc_stdlib, kvstore, rpcgen_py))
 
 IS_SOAK = settings.get_current_profile_name() == "soak"
 

@@ -95,7 +95,7 @@ def test_server_and_clients_under_gevent(transport: str) -> None:
 
 
 PATCHED_AFTER_IMPORT = """
-from rpcgen_py.lowlevel import daemon_thread, join_daemon
+from _sunrpc_stdlib.threads import daemon_thread, join_daemon
 from gevent import monkey, sleep
 
 monkey.patch_all()
@@ -126,8 +126,11 @@ for name in ("AF_UNIX", "MSG_DONTWAIT", "SO_PEERCRED", "IP_PKTINFO", "SO_REUSEPO
     vars(socket).pop(name, None)
 sys.modules["fcntl"] = None  # so that it cannot be imported
 
-import rpcgen_py.runtime
-for module in pkgutil.walk_packages(rpcgen_py.runtime.__path__, "rpcgen_py.runtime."):
+import _sunrpc_stdlib, rpcgen_py.runtime
+for module in (
+    *pkgutil.walk_packages(_sunrpc_stdlib.__path__, "_sunrpc_stdlib."),
+    *pkgutil.walk_packages(rpcgen_py.runtime.__path__, "rpcgen_py.runtime."),
+):
     try:
         importlib.import_module(module.name)
     except ImportError as error:
