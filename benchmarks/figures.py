@@ -57,7 +57,9 @@ def read_figures() -> Figures:
 
 def find_pages() -> list[Path]:
     """Return all Markdown files of the project."""
-    pages = [*PROJECT.glob("*.md"), *PROJECT.glob("[!.]*/**/*.md")]
+    pages = [
+        page for glob in ("*.md", ".github/*.md", "[!.]*/**/*.md") for page in PROJECT.glob(glob)
+    ]
     return sorted(page for page in pages if not page.is_relative_to(PROJECT / "build"))
 
 

@@ -20,7 +20,7 @@ from tests.docs.pages import PROJECT, python
 
 PAGES = [
     page
-    for pattern in ("*.md", "docs/**/*.md", "examples/**/*.md")
+    for pattern in ("*.md", ".github/*.md", "docs/**/*.md", "examples/**/*.md")
     for page in sorted(PROJECT.glob(pattern))
 ]
 

@@ -16,7 +16,7 @@ DIRECTORIES = (
     "rpcgen_py",
     "_sunrpc_stdlib",
 )
-FILES = ("LICENSE", "NOTICE", "README.md", "pyproject.toml")
+FILES = ("LICENSE", "README.md", "pyproject.toml")
 
 
 def copy_source(directory: Path) -> Path:
