@@ -15,7 +15,7 @@ from _sunrpc_stdlib.cmdline import leave_process_1
 def main() -> int:
     """Run `ipc_suite`; return its exit code."""
     if sys.platform != "linux":
-        from _sunrpc_stdlib.cmdline import exit_unsupported_system
+        from _sunrpc_stdlib.requirements import exit_unsupported_system
 
         exit_unsupported_system("ipc_suite", "Linux")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -36,7 +36,7 @@ def main() -> int:
     except ModuleNotFoundError as error:
         if error.name != "PIL":
             raise
-        from _sunrpc_stdlib.cmdline import install_command
+        from _sunrpc_stdlib.requirements import install_command
 
         command = install_command("pictures")
         sys.stderr.write(f"ipc_suite: the Python package {error.name} is missing; run: {command}\n")

@@ -71,7 +71,7 @@ def _replace_variables(variables: dict[str, str]) -> dict[str, str]:
 def main() -> None:
     """Run a node until a line arrives on standard input, or the input ends."""
     if sys.platform != "linux":
-        from _sunrpc_stdlib.cmdline import exit_unsupported_system
+        from _sunrpc_stdlib.requirements import exit_unsupported_system
 
         exit_unsupported_system("kvstore.testing", "Linux", feature="a node")
     from kvstore.local_cluster import cluster

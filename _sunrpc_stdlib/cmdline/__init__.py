@@ -43,10 +43,5 @@ if TYPE_CHECKING:
     from _sunrpc_stdlib.cmdline.init_process import leave_process_1 as leave_process_1
     from _sunrpc_stdlib.cmdline.progress_line import progress as progress
     from _sunrpc_stdlib.cmdline.tables import cell as cell, table as table
-    from _sunrpc_stdlib.requirements import (
-        exit_unsupported_system as exit_unsupported_system,
-        install_command as install_command,
-    )
-    from _sunrpc_stdlib.server_output import print_status as print_status
 
 export_lazily(globals(), _PUBLIC_NAMES)

@@ -13,6 +13,7 @@ from typing import Any
 import ipc_suite
 import rpcgen_py
 from _sunrpc_stdlib import cmdline
+from _sunrpc_stdlib.server_output import print_status
 from rpcgen_py import AuthNone, AuthSys, Identity
 from rpcgen_py.errors import AuthStat, RpcError
 from rpcgen_py.lowlevel import KEY_FILE, PROTECTIONS
@@ -97,7 +98,7 @@ def _serve_channel(transport: str, **settings: Any) -> None:
             server = rpcgen_py.ChannelServer(channel, **settings)
             server.add(Calculator1())
             server.add(Calculator2())
-            cmdline.print_status(f"Serving {transport} channel calc")
+            print_status(f"Serving {transport} channel calc")
             server.serve_forever()
     except ipc_suite.IpcError as error:
         raise RpcError(str(error)) from error
