@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from rpcgen_py.runtime.errors import ReplyTimeout
-from rpcgen_py.runtime.transport.client.aio import link as aio_link
+from rpcgen_py.runtime.transport.client.aio import protocol as aio_protocol
 from rpcgen_py.runtime.transport.client.blocking import link as blocking_link
 from rpcgen_py.runtime.transport.client.links import Keepalive
 from rpcgen_py.runtime.transport.server.aio import stream as asyncio_server_stream
@@ -118,7 +118,7 @@ def test_large_call_arrives_despite_short_timeout(
     with serving(f"tcp://{host}:0") as (_, service, address):
         network = SlowNetwork(address)
         with connect(network.address, **{option: 0.2}) as client:
-            for module in (aio_link, blocking_link):
+            for module in (aio_protocol, blocking_link):
                 monkeypatch.setattr(module, "unacknowledged_bytes", network.transfer_part)
             assert invoke(client, ECHO, bytes(900 * KIB), STEP_TIMEOUT) == bytes(900 * KIB)
             monkeypatch.undo()
