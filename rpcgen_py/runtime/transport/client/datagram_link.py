@@ -22,13 +22,15 @@ from rpcgen_py.runtime.errors import (
 from rpcgen_py.runtime.protocol.client_core import Retransmission
 from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT, reason_of, reraise_signal_error
+from rpcgen_py.runtime.transport.sockets.waiting import result_of
 from rpcgen_py.runtime.wire.precomputed_headers import MARK_SIZE, MAX_DATAGRAM
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from rpcgen_py.runtime.programs.program import Procedure
     from rpcgen_py.runtime.protocol.client_core import PendingCall
+    from rpcgen_py.runtime.transport.client.dialer import Dialer
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.transport.client.server_address import ServerAddress
     from rpcgen_py.runtime.transport.sockets.system import AddrInfo
@@ -207,6 +209,29 @@ class DatagramLink:
         if self.socket is not None:
             self._on_close(self.socket)
             self.socket = None
+
+
+async def call_again(
+    dialer: Dialer,
+    error: ConnectError,
+    call: Callable[[], Any],
+    reconnect: Callable[[], Awaitable[None]],
+    follow_server: Callable[[], Awaitable[None]],
+) -> Any:
+    """Make a call anew that has found the port closed, once the server is ready or has moved.
+
+    That is safe, because `_fail_calls` reports a `ConnectError` only if the call was not delivered.
+    """
+    while dialer.settings.wait_for_ready:
+        await reconnect()
+        with suppress(ConnectError):
+            return await result_of(call())
+    addrinfo = dialer.server.addrinfo
+    await follow_server()
+    if dialer.server.addrinfo == addrinfo:
+        dialer.server.add_advice(error)  # the lookup may have found the reason
+        raise error
+    return await result_of(call())
 
 
 def to_datagram(message: bytes, max_size: int = MAX_DATAGRAM) -> memoryview:

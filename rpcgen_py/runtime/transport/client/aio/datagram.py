@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 from weakref import ref
 
 from _sunrpc_stdlib.forks import notice_fork
@@ -15,6 +14,7 @@ from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding, join_dia
 from rpcgen_py.runtime.transport.client.datagram_link import (
     RECEIVE_SIZE,
     DatagramLink,
+    call_again,
     with_tcp_hint,
 )
 from rpcgen_py.runtime.transport.client.dialer import Dialer
@@ -65,7 +65,10 @@ class AsyncDatagramConnection(AsyncConnection):
         """Find the server, unless that is done. Raises `NotSentError`."""
         self._binding.enter()
         if self._server.addrinfo is None:
-            await join_dialing(self._binding, self._dialer, self._connect, deadline)
+            await self._join_dialing(deadline)
+
+    async def _join_dialing(self, deadline: float) -> None:
+        await join_dialing(self._binding, self._dialer, self._connect, deadline)
 
     async def _connect(self, deadline: float) -> None:
         """Run the dialer. Its task keeps `self` alive, so that `__del__` sees the new socket."""
@@ -83,25 +86,17 @@ class AsyncDatagramConnection(AsyncConnection):
         args: bytes,
         timeout: float | None = None,  # noqa: ASYNC109 (see `AsyncConnection.call`)
     ) -> R:
-        """Make a call. If the port is closed, repeat it once the server is ready, or has moved."""
         self._binding.enter()
         deadline = monotonic() + (self.timeout if timeout is None else timeout)
         if self._binding.task is not None and self._dialer.settings.wait_for_ready:
-            # A call that is sent now would be lost.
-            await join_dialing(self._binding, self._dialer, self._connect, deadline)
+            await self._join_dialing(deadline)  # a call that is sent now would be lost
         try:
             return await self._call_once(procedure, args, deadline)
-        except ConnectError as error:  # the server has not executed the call
-            while self._dialer.settings.wait_for_ready:
-                await join_dialing(self._binding, self._dialer, self._connect, deadline)
-                with suppress(ConnectError):
-                    return await self._call_once(procedure, args, deadline)
-            addrinfo = self._server.addrinfo
-            await self._follow_server(procedure, deadline)
-            if self._server.addrinfo == addrinfo:
-                self._server.add_advice(error)  # the lookup may have found the reason
-                raise
-            return await self._call_once(procedure, args, deadline)
+        except ConnectError as error:
+            call = partial(self._call_once, procedure, args, deadline)
+            follow = partial(self._follow_server, procedure, deadline)
+            reconnect = partial(self._join_dialing, deadline)
+            return cast("R", await call_again(self._dialer, error, call, reconnect, follow))
 
     async def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
         if self._core.may_have_moved:

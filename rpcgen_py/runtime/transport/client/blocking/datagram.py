@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
+from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, RemoteSystemError
@@ -14,6 +15,7 @@ from rpcgen_py.runtime.transport.client.blocking.sharing import WAKE_TIMEOUT, Sh
 from rpcgen_py.runtime.transport.client.datagram_link import (
     RECEIVE_SIZE,
     DatagramLink,
+    call_again,
     with_tcp_hint,
 )
 from rpcgen_py.runtime.transport.client.dialer import Dialer
@@ -52,26 +54,19 @@ class DatagramConnection(SharedConnection):
     def open(self, deadline: float) -> None:
         """Find the server, unless that is done. Raises `NotSentError`."""
         if self._server.addrinfo is None:
-            self._connect(deadline)
+            run_blocking(self._connect(deadline))
 
-    def _connect(self, deadline: float) -> None:
-        run_blocking(self._dialer.connect(self._link.open, deadline, self.timeout))
+    async def _connect(self, deadline: float) -> None:
+        await self._dialer.connect(self._link.open, deadline, self.timeout)
 
     def _call(self, procedure: Procedure[..., R], args: bytes, now: float, deadline: float) -> R:
-        """Make a call. If the port is closed, repeat it once the server is ready, or has moved."""
         try:
             return self._call_once(procedure, args, deadline)
-        except ConnectError as error:  # the server has not executed the call
-            while self._dialer.settings.wait_for_ready:
-                self._connect(deadline)
-                with suppress(ConnectError):
-                    return self._call_once(procedure, args, deadline)
-            addrinfo = self._server.addrinfo
-            run_blocking(self._link.follow_server(procedure, deadline))
-            if self._server.addrinfo == addrinfo:
-                self._server.add_advice(error)  # the lookup may have found the reason
-                raise
-            return self._call_once(procedure, args, deadline)
+        except ConnectError as error:
+            call = partial(self._call_once, procedure, args, deadline)
+            follow = partial(self._link.follow_server, procedure, deadline)
+            steps = call_again(self._dialer, error, call, partial(self._connect, deadline), follow)
+            return cast("R", run_blocking(steps))
 
     def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
         core, link, now = self._core, self._link, monotonic()

@@ -6,13 +6,9 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
+from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls
-from rpcgen_py.runtime.transport.sockets.aio.streams import (
-    Receiver,
-    log,
-    receive_buffer,
-    transport_peer,
-)
+from rpcgen_py.runtime.transport.sockets.aio.streams import Receiver, receive_buffer, transport_peer
 from rpcgen_py.runtime.transport.sockets.aio.tls import TlsStream
 
 if TYPE_CHECKING:
@@ -21,6 +17,8 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.programs.context import Peer
     from rpcgen_py.runtime.transport.server.limits import HandshakeQueue
 
+
+log = rate_limited_logger(__name__)
 
 _MAX_UNSENT: Final = 1 << 16
 """Maximum number of unsent bytes during a TLS handshake."""

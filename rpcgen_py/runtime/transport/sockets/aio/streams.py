@@ -7,7 +7,6 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
-from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import connect_with
 from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
 from rpcgen_py.runtime.transport.sockets.source import ClientSockets
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.transport.sockets.system import AddrInfo
     from rpcgen_py.runtime.wire.address import Address, Transport
 
-log = rate_limited_logger(__name__)
 
 LARGE_BUFFER_SIZE: Final = 1 << 20
 """Size of the buffer for the rest of a large record; see `receive_buffer`."""
@@ -62,7 +60,7 @@ def receive_buffer(loop: asyncio.AbstractEventLoop, size: int = 1 << 16) -> memo
 
 
 async def resolve_async(address: Address, seconds: float) -> list[AddrInfo]:
-    """Resolve an address as `sockets.resolve` does. Raises `ConnectError`."""
+    """Resolve an address as `resolver.resolve` does. Raises `ConnectError`."""
     return await resolve_with(AsyncWaiter(), address, monotonic() + seconds)
 
 
