@@ -7,12 +7,13 @@ Prints the file DIRECTORY/NAME. The generated nfs41.py must be next to this scri
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from typing import Any
 
 import nfs41 as x  # type: ignore[import-not-found]  # the test generates it
 
-from rpcgen_py import AuthSys, connect, expect, find
+from rpcgen_py import AuthSys, connect_async, expect, find
 
 CALLBACK_PROGRAM = 0x40000005
 # No header padding; the maximum sizes of a request, a reply and a cached reply in bytes; at most 8
@@ -28,12 +29,16 @@ class Session:
     """
 
     def __init__(self, connection: Any) -> None:
-        connection.serve(x.NFS_CBServer(), program=CALLBACK_PROGRAM)
-        self._client = x.NFS_V4Client(connection)
+        connection.serve(x.NFS_CBAsyncServer(), program=CALLBACK_PROGRAM)
+        self._client = x.NFS_V4AsyncClient(connection)
+        self._id = b""
+        self._sequence = 0
+
+    async def create(self) -> None:
         client_id = x.EXCHANGE_ID4args(
             b"verifier", b"a test", x.EXCHGID4_FLAG_USE_NON_PNFS, x.state_protect_how4.SP4_NONE, ()
         )
-        (result,) = self._compound(x.nfs_argop4_OP_EXCHANGE_ID(client_id))
+        (result,) = await self._compound(x.nfs_argop4_OP_EXCHANGE_ID(client_id))
         client = expect(result.opexchange_id, x.EXCHANGE_ID4res_NFS4_OK).eir_resok4
         flags = x.CREATE_SESSION4_FLAG_CONN_BACK_CHAN
         request = x.CREATE_SESSION4args(
@@ -45,46 +50,47 @@ class Session:
             CALLBACK_PROGRAM,
             csa_sec_flavors=(0,),  # AUTH_NONE
         )
-        (result,) = self._compound(x.nfs_argop4_OP_CREATE_SESSION(request))
+        (result,) = await self._compound(x.nfs_argop4_OP_CREATE_SESSION(request))
         session = expect(result.opcreate_session, x.CREATE_SESSION4res_NFS4_OK).csr_resok4
         assert session.csr_flags & flags, "the server does not call back over this connection"
         self._id = session.csr_sessionid
-        self._sequence = 0
-        self.run(x.nfs_argop4_OP_RECLAIM_COMPLETE(rca_one_fs=False))
+        await self.run(x.nfs_argop4_OP_RECLAIM_COMPLETE(rca_one_fs=False))
 
-    def _compound(self, *operations: Any) -> Any:
-        reply = self._client.NFSPROC4_COMPOUND(
+    async def _compound(self, *operations: Any) -> Any:
+        reply = await self._client.NFSPROC4_COMPOUND(
             x.COMPOUND4args(tag=b"", minorversion=1, argarray=operations)
         )
         assert reply.status == x.NFS4_OK, reply
         return reply.resarray
 
-    def run(self, *operations: Any) -> Any:
+    async def run(self, *operations: Any) -> Any:
         """Run operations in one compound, and return their results."""
         self._sequence += 1
         sequence = x.SEQUENCE4args(
             self._id, self._sequence, sa_slotid=0, sa_highest_slotid=0, sa_cachethis=False
         )
-        return self._compound(x.nfs_argop4_OP_SEQUENCE(sequence), *operations)[1:]
+        return (await self._compound(x.nfs_argop4_OP_SEQUENCE(sequence), *operations))[1:]
 
-    def close(self) -> None:
-        self._compound(x.nfs_argop4_OP_DESTROY_SESSION(self._id))
+    async def close(self) -> None:
+        await self._compound(x.nfs_argop4_OP_DESTROY_SESSION(self._id))
 
 
-def main(directory: str, name: str) -> None:
+async def main(directory: str, name: str) -> None:
     # `find` asks rpcbind for the server's address.
-    with connect(find("localhost", x.NFS_V4), auth=AuthSys.of_process()) as connection:
+    address = await asyncio.to_thread(find, "localhost", x.NFS_V4)
+    async with connect_async(address, auth=AuthSys.of_process()) as connection:
         session = Session(connection)
+        await session.create()
         path = [x.nfs_argop4_OP_LOOKUP(component.encode()) for component in (directory, name)]
         offset, eof = 0, False
         while not eof:
             read = x.nfs_argop4_OP_READ(x.READ4args(ANONYMOUS, offset, count=32768))
-            *_, read_result = session.run(x.nfs_argop4_OP_PUTROOTFH(), *path, read)
+            *_, read_result = await session.run(x.nfs_argop4_OP_PUTROOTFH(), *path, read)
             resok = expect(read_result.opread, x.READ4res_NFS4_OK).resok4
             sys.stdout.buffer.write(resok.data)
             offset, eof = offset + len(resok.data), resok.eof
-        session.close()
+        await session.close()
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    asyncio.run(main(*sys.argv[1:]))

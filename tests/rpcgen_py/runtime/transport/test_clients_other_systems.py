@@ -14,7 +14,7 @@ from rpcgen_py.errors import ConnectError, RpcError
 from sunrpc_calc._generated.calc import CALC_V2, answer_CALC_OK, operands
 from tests.platforms.other_systems import System
 from tests.rpcgen_py.runtime.transport import harness
-from tests.rpcgen_py.runtime.transport.callbacks import CALLBACK_PROGRAM, AsyncDoubling, Doubling
+from tests.rpcgen_py.runtime.transport.callbacks import CALLBACK_PROGRAM, AsyncDoubling
 from tests.rpcgen_py.runtime.transport.callbacks import serving as serving_with_callbacks
 from tests.rpcgen_py.runtime.transport.service import BIG, ECHO, HOLD, TEST_V1
 from tests.rpcgen_py.runtime.wire.messages import opaque
@@ -112,20 +112,17 @@ def test_credentials_and_unix_sockets(system: System, request: pytest.FixtureReq
         assert "Windows" not in socket_error
 
 
-def call_with_callbacks(address: str) -> list[int]:
-    """Make calls during which the server calls back."""
+def call_with_callback(address: str) -> int:
+    """Make a call during which the server calls back."""
 
     async def main() -> answer_CALC_OK:
         async with connect_async(address) as client:
             client.serve(AsyncDoubling(), program=CALLBACK_PROGRAM)
             return await client.call(CALC_V2.ADD, CALC_V2.ADD.pack_args(operands(3, 0)))
 
-    with connect(address) as client:
-        client.serve(Doubling(), program=CALLBACK_PROGRAM)
-        doubled = client.call(CALC_V2.ADD, CALC_V2.ADD.pack_args(operands(2, 0)))
-        return [expect(result, answer_CALC_OK).value for result in (doubled, asyncio.run(main()))]
+    return expect(asyncio.run(main()), answer_CALC_OK).value
 
 
 def test_calls_from_the_server(system: System) -> None:
-    with serving_with_callbacks("threads") as service:
-        assert system(call_with_callbacks, str(service.address)) == [4, 6]
+    with serving_with_callbacks() as service:
+        assert system(call_with_callback, str(service.address)) == 6

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextvars import ContextVar
 from typing import Any
 
@@ -14,7 +15,6 @@ from tests.rpcgen_py.runtime.transport.harness import (
     SERVERS,
     TCP,
     UDP,
-    Connecting,
     connecting,
     hosting,
     invoke,
@@ -93,14 +93,16 @@ def test_held_call_inherits_nothing_from_call_that_frees_it(kind: str) -> None:
         assert b"root" not in receive_call(guest)
 
 
-def test_callback_sees_only_own_variables(connect: Connecting) -> None:
+@pytest.mark.parametrize("kind", LOOPS)
+@pytest.mark.parametrize("service", [PlainService, CoroutineService])
+def test_callback_sees_only_own_variables(kind: str, service: type[Service]) -> None:
     class CallingService(Service):
-        def ECHO(self, arg: bytes, context: Context) -> bytes:
+        async def ECHO(self, arg: bytes, context: Context) -> Any:
             calls = [context.backchannel.submit(ECHO, b"") for _ in range(20)]
-            return b"".join({call.result() for call in calls})
+            return b"".join(set(await asyncio.gather(*calls)))
 
-    with hosting(CallingService()) as address, connect(address) as client:
-        client.serve(PlainService())
+    with hosting(CallingService(), kind=kind) as address, connecting(kind, address) as client:
+        client.serve(service())
         assert invoke(client, ECHO) == b"handler"
 
 

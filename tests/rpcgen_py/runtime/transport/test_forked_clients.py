@@ -12,15 +12,14 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from rpcgen_py import connect, connect_async
-from rpcgen_py.errors import ConnectionClosedError, RpcError
-from sunrpc_calc._generated.calc import CALC_V1Client, operands
+from rpcgen_py.errors import ConnectionClosedError
+from sunrpc_calc._generated.calc import CALC_V1AsyncClient, operands
 from tests.rpcgen_py.runtime.transport.callbacks import publishing
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
     invoke,
     listen_address,
     serving,
-    wait_until,
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO
 from tests.support.environment.ports import free_ports
@@ -86,66 +85,50 @@ def test_child_that_closes_leaves_the_parents_socket_open(fork: Fork) -> None:
 def test_child_cannot_call_the_parents_client(fork: Fork) -> None:
     def call_client() -> None:
         with pytest.raises(ConnectionClosedError, match="parent process"):
-            CALC_V1Client(backchannel).ADD(operands(1, 2), timeout=1)
+            asyncio.run(CALC_V1AsyncClient(backchannel).ADD(operands(1, 2), timeout=1))
 
-    with serving() as (_, service, address), connect(address) as connection:
+    with serving(kind="asyncio") as (_, service, address), connect(address) as connection:
         invoke(connection, ECHO)
         backchannel = service.contexts[0].backchannel
         run_in_child(fork, call_client)
 
 
-DAEMON = """
-import os, signal, sys
-from rpcgen_py import connect
-from sunrpc_calc._generated.calc import CALC_V1Server, CALC_V2Client, operands
+FORK_A_SUBSCRIBER = """
+import asyncio, os, sys
+from rpcgen_py import connect_async
+from sunrpc_calc._generated.calc import CALC_V1AsyncServer, CALC_V2AsyncClient, operands
 
-class Events(CALC_V1Server):
-    def ADD(self, arg, context):
-        print(arg.a, *signal.pthread_sigmask(signal.SIG_BLOCK, ()), flush=True)
-        return 0
+async def subscribe(connection):
+    connection.serve(CALC_V1AsyncServer())
+    await CALC_V2AsyncClient(connection).SUBTRACT(operands(0, 0))
 
-def subscribe(connection):
-    connection.serve(Events())
-    CALC_V2Client(connection).SUBTRACT(operands(0, 0))
-
-if sys.argv[2] == "on_connect":
-    connection = connect(sys.argv[1], on_connect=subscribe)
-else:
-    subscribe(connection := connect(sys.argv[1]))
-for _ in range(2):
-    if os.fork():
+with asyncio.Runner() as runner:
+    if sys.argv[2] == "on_connect":
+        connection = runner.run(connect_async(sys.argv[1], on_connect=subscribe))
+    else:
+        runner.run(subscribe(connection := runner.run(connect_async(sys.argv[1]))))
+    if not (child := os.fork()):
+        sys.stdin.read()
         os._exit(0)
-signal.alarm(60)  # so that the test cannot wait for ever
-sys.stdin.read()
+    os.waitpid(child, 0)
+    runner.run(connection.close())
 """
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["on_connect", "once"])
-def test_subscriber_forks_into_the_background(how: str) -> None:
+def test_child_of_subscriber_is_warned(how: str) -> None:
     address, pipe = f"tcp://127.0.0.1:{free_ports(1)[0]}", subprocess.PIPE
-    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", DAEMON, address, how]
+    python = [sys.executable, "-W", "ignore::DeprecationWarning"]
+    command = [*python, "-c", FORK_A_SUBSCRIBER, address, how]
     with (
         publishing(address) as publisher,
-        subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process,
+        subprocess.Popen(command, stdin=pipe, stderr=pipe, text=True) as process,
     ):
-        assert process.stdout is not None
         assert process.stderr is not None
-        assert process.wait(STEP_TIMEOUT) == 0
-        if how == "once":
-            assert "only the parent gets the server's calls" in process.stderr.readline()
-            return
-
-        def is_published() -> bool:
-            del publisher.subscribers[:-1]
-            try:
-                publisher.publish(7)
-            except RpcError:  # that process has exited
-                return False
-            return True
-
-        wait_until(is_published)
-        assert process.stdout.readline() == "7\n"  # and no signal is blocked
+        assert "only the parent gets the server's calls" in process.stderr.readline()
+        assert publisher.calls == ["subscribe"]
+    assert process.returncode == 0
 
 
 SUBPROCESS_UNDER_GEVENT = """
@@ -154,9 +137,8 @@ monkey.patch_all()
 import os, subprocess, sys
 import gevent
 from rpcgen_py import connect
-from sunrpc_calc._generated.calc import CALC_V1Server
 
-with connect(sys.argv[1], on_connect=lambda connection: connection.serve(CALC_V1Server())):
+with connect(sys.argv[1], on_connect=lambda connection: None):
     job = gevent.spawn(os.write, 1, b"job")
     subprocess.run(["true"])
     job.join()
@@ -165,7 +147,7 @@ with connect(sys.argv[1], on_connect=lambda connection: connection.serve(CALC_V1
 
 @pytest.mark.slow
 @pytest.mark.skipif(find_spec("gevent") is None, reason="needs gevent")
-def test_subscriber_lets_no_greenlet_run_in_a_child() -> None:
+def test_client_lets_no_greenlet_run_in_a_child() -> None:
     with serving() as (_, _, address):
         command = [sys.executable, "-c", SUBPROCESS_UNDER_GEVENT, address]
         assert subprocess.check_output(command, timeout=STEP_TIMEOUT) == b"job"

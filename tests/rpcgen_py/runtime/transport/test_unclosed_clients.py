@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import rpcgen_py
+from rpcgen_py.runtime.transport.sockets.waiting import result_of
 from tests.rpcgen_py.runtime.transport.harness import (
     LOOPS,
     invoke,
@@ -20,20 +21,15 @@ from tests.rpcgen_py.runtime.transport.harness import (
     serving,
     wait_until,
 )
-from tests.rpcgen_py.runtime.transport.service import ECHO, AsyncService, Service
+from tests.rpcgen_py.runtime.transport.service import ECHO, AsyncService
 
 UNCLOSED = r"unclosed connection to {}.*; use it in a `with` block, or call its close\(\)"
 
 
 @pytest.mark.parametrize("transport", ["tcp", "udp", "unix"])
-@pytest.mark.parametrize("has_callbacks", [False, True])
-def test_unclosed_blocking_client_is_closed(
-    transport: str, has_callbacks: bool, tmp_path: Path
-) -> None:
+def test_unclosed_blocking_client_is_closed(transport: str, tmp_path: Path) -> None:
     def use(server: Any, address: str) -> None:
         connection = rpcgen_py.connect(address)
-        if has_callbacks and transport != "udp":
-            connection.serve(Service())
         assert invoke(connection, ECHO, b"x") == b"x"
         del connection
         wait_until(lambda: server.connections == 0)
@@ -66,24 +62,28 @@ def test_unclosed_asyncio_client_is_closed(
         run(loop, use(server, address))
 
 
-def test_on_connect_does_not_keep_client_alive() -> None:
-    class Subscriber:
-        def __init__(self, address: str) -> None:
-            self.connection = rpcgen_py.connect(address, on_connect=self.subscribe)
+@pytest.mark.parametrize("kind", ["blocking", "asyncio"])
+async def test_on_connect_does_not_keep_client_alive(kind: str) -> None:
+    class Owner:
+        async def open(self, address: str) -> None:
+            connect = rpcgen_py.connect if kind == "blocking" else rpcgen_py.connect_async
+            self.connection = await result_of(connect(address, on_connect=self.on_connect))
 
-        def subscribe(self, connection: Any) -> None:
-            connection.serve(Service())
-            invoke(connection, ECHO, b"x")
+        def on_connect(self, connection: Any) -> Any:
+            if kind == "asyncio":
+                connection.serve(AsyncService())
+            return connection.call(ECHO, ECHO.pack_args(b"x"))
 
     def is_collected() -> bool:
-        subscribers.clear()
+        owners.clear()
         gc.collect()
         return bool(server.connections == 0)
 
     with serving() as (server, _, address):
-        subscribers = [Subscriber(address)]
+        owners = [Owner()]
+        await owners[0].open(address)
         with pytest.warns(ResourceWarning, match=UNCLOSED.format(address)):
-            wait_until(is_collected)
+            await asyncio.to_thread(wait_until, is_collected)
 
 
 LEAVE_CLIENT_OPEN = """

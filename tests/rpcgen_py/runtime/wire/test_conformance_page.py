@@ -38,6 +38,7 @@ TESTS = """
 20 test_late_reply_is_dropped
 20 test_lost_connection_ends_all_calls
 21 test_callback_without_handler_is_rejected
+21 test_callback_is_rejected_during_next_call
 22 test_handler_exception_does_not_stop_server
 23 test_buffered_size_is_limited
 23 test_too_large_record_ends_connection
