@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rpcgen_py import AUTH_NONE, AUTH_SYS, broadcast
+from rpcgen_py import AUTH_NONE, AUTH_SYS, Hook, broadcast
 from rpcgen_py.errors import XdrError
 from rpcgen_py.runtime.auth.flavor import AuthSys
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentError, ReplyTimeout
@@ -22,6 +22,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
     UDP,
     WITH_TLS,
     Connecting,
+    connecting,
     in_thread,
     invoke,
     serving,
@@ -114,6 +115,21 @@ def test_late_reply_is_dropped(connect: Connecting, listen_address: str) -> None
         for n in range(3):
             assert invoke(client, ECHO, b"%d" % n, timeout=10) == b"%d" % n
         assert len(service.contexts) == 4
+
+
+@pytest.mark.parametrize("hooks", [(), (Hook(),)])
+def test_result_of_timed_out_call_times_out_again(
+    listen_address: str, hooks: tuple[Hook, ...]
+) -> None:
+    with (
+        serving(listen_address) as (_, _, address),
+        connecting("blocking", address, hooks=hooks) as client,
+    ):
+        future = client.submit(SILENT, b"")
+        for _ in range(3):
+            with pytest.raises(ReplyTimeout, match="SILENT"):
+                future.result(0.02)
+            assert invoke(client, ECHO, b"x") == b"x"
 
 
 def test_zero_timeout_sends_nothing(connect: Connecting, listen_address: str) -> None:

@@ -1,8 +1,13 @@
-"""Each step from a call to its reply hangs in turn. The timeout, `close` and Ctrl-C must end it."""
+"""Each step from a call to its reply hangs in turn. The timeout, `close` and Ctrl-C must end it.
+
+A client that is forgotten in such a step must leave nothing behind.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import gc
+import logging
 import os
 import signal
 import socket
@@ -11,6 +16,7 @@ import time
 from contextlib import ExitStack, suppress
 from itertools import product
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 import pytest
 
@@ -18,9 +24,14 @@ from rpcgen_py import TlsOptions, connect, connect_async
 from rpcgen_py.errors import RpcError
 from rpcgen_py.runtime.transport.sockets.waiting import result_of, run_blocking
 from rpcgen_py.runtime.wire.address import FoundAddress, parse_address
-from tests.rpcgen_py.runtime.transport.harness import LOOPS, STEP_TIMEOUT, serving
-from tests.rpcgen_py.runtime.transport.service import ECHO, SILENT
-from tests.rpcgen_py.runtime.transport.signing import Signing
+from tests.rpcgen_py.runtime.transport.harness import (
+    LOOPS,
+    STEP_TIMEOUT,
+    open_sockets,
+    serving,
+)
+from tests.rpcgen_py.runtime.transport.service import ECHO, SILENT, AsyncService
+from tests.rpcgen_py.runtime.transport.signing import Signing, SigningServer
 from tests.support.environment.certificates import authority
 from tests.support.environment.ports import free_ports
 
@@ -115,16 +126,26 @@ class Obstacle:
         family = socket.AF_UNIX if address.path else socket.AF_INET
         kind = socket.SOCK_DGRAM if address.transport == "udp" else socket.SOCK_STREAM
         sockaddr = address.path or (address.host, address.port)
-        silent = self.stack.enter_context(socket.socket(family, kind))
+        silent = self._server.enter_context(socket.socket(family, kind))
         silent.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         silent.bind(sockaddr)
         if kind == socket.SOCK_STREAM:
             silent.listen(0 if self._step == "connect" else 8)
         for _ in range(3 * (self._step == "connect")):  # a full backlog takes no connections
-            filler = self.stack.enter_context(socket.socket(family, kind))
+            filler = self._server.enter_context(socket.socket(family, kind))
             filler.setblocking(False)
             with suppress(BlockingIOError):
                 filler.connect(sockaddr)
+
+    def take_down(self) -> set[str]:
+        """Start the server again, and let the step go on. Return the server's sockets."""
+        self._server.close()
+        sockets = open_sockets()
+        options = {"flavors": [SigningServer()]} if self._logs_in else {}
+        self._server.enter_context(serving(self._address, **options))
+        sockets = open_sockets() - sockets
+        self._is_over.set()
+        return sockets
 
 
 @pytest.fixture(params=[f"{step}-{transport}" for step in STEPS for transport in STEPS[step]])
@@ -209,3 +230,72 @@ def test_step_is_ended(
     if end != "timeout":  # a step may leave a part of the time to the next one, which fails at once
         assert seconds >= DELAY, caught.value
     assert (caught.type is KeyboardInterrupt) == (end == "ctrl_c")
+
+
+class TimerTrackingLoop(asyncio.SelectorEventLoop):
+    def __init__(self) -> None:
+        self._timers = WeakSet[asyncio.TimerHandle]()  # a past timer must not keep a client alive
+        super().__init__()
+
+    def call_at(self, *args: Any, **options: Any) -> asyncio.TimerHandle:
+        self._timers.add(timer := super().call_at(*args, **options))
+        return timer
+
+    def pending_timers(self) -> list[asyncio.TimerHandle]:
+        now = self.time()
+        return [timer for timer in self._timers if not timer.cancelled() and timer.when() > now]
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize(
+    ("obstacle", "kind"),
+    [
+        pytest.param(
+            f"{step}-{transport}",
+            kind,
+            marks=() if step == "pause" and transport != "unix" else pytest.mark.slow,
+        )
+        for step, transports in STEPS.items()
+        for transport, kind in product(transports, ["blocking", "asyncio", "subscriber"])
+        if step != "turn" and (transport, kind) != ("udp", "subscriber")
+    ],
+    indirect=["obstacle"],
+)
+def test_forgotten_client_leaves_nothing(
+    obstacle: Obstacle, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A call gives up in the step, and the client is dropped. Then the server comes back."""
+    caplog.set_level(logging.ERROR, "rpcgen_py")  # a captured warning would keep the client alive
+    options = dict(obstacle.options)
+    if kind == "subscriber":
+        options["on_connect"] = options["on_connect"] or (lambda _: None)
+
+    async def give_up() -> None:
+        opening = connect if kind == "blocking" else connect_async
+        connection = await result_of(opening(obstacle.address, **options))
+        if kind == "subscriber":
+            connection.serve(AsyncService())
+        obstacle.raise_up()
+        await asyncio.sleep(0.02)  # the client notices that the server has gone
+        with suppress(RpcError):
+            await result_of(connection.call(ECHO, ECHO.pack_args(b""), 0.05))
+
+    async def main() -> None:
+        loop, sockets = asyncio.get_running_loop(), open_sockets()
+        await give_up()
+        gc.collect()
+        sockets |= obstacle.take_down()
+
+        def leftovers() -> list[object]:
+            gc.collect()
+            tasks = asyncio.all_tasks() - {asyncio.current_task()}
+            return [*(open_sockets() - sockets), *tasks, *loop.pending_timers()]
+
+        deadline = time.monotonic() + STEP_TIMEOUT / 6  # long before the client's own timeout
+        while leftovers() and time.monotonic() < deadline:  # noqa: ASYNC110 (there is no event)
+            await asyncio.sleep(0.05)
+        remaining = leftovers()
+        assert not remaining, str(remaining)
+
+    with asyncio.Runner(loop_factory=TimerTrackingLoop) as runner:
+        runner.run(main())
