@@ -88,7 +88,7 @@ class DatagramLink:
         datagram = to_datagram(message, self._max_datagram)
         self._core.check_open()
         for attempt in range(3):
-            sock = self.socket or self.open_socket()
+            sock = self.socket or self._open_socket()
             try:
                 sock.send(datagram, DONT_WAIT)
             except BlockingIOError:
@@ -174,7 +174,7 @@ class DatagramLink:
         """Find the server and open a socket, for `Dialer.connect`. Raises `ConnectError`."""
         await self._server.resolve(deadline, self._leave_server)
         if self.socket is None and not self._core.may_have_moved:
-            self.open_socket()
+            self._open_socket()
 
     async def follow_server(self, procedure: Procedure[..., Any], deadline: float) -> None:
         """Look for the server of `procedure`, and send later calls to where it is."""
@@ -184,8 +184,8 @@ class DatagramLink:
         """Fail the calls in flight, as two servers could execute them if they were resent."""
         self.disconnect("the server's address has changed")
 
-    def open_socket(self) -> DatagramSocket:
-        """Open a socket. Raises `ConnectError`."""
+    def _open_socket(self) -> DatagramSocket:
+        """Open a socket. Raises `ConnectError`, and `ConnectionClosedError`."""
         user_socket = self._sockets.take_user_socket()
         if user_socket is not None:
             sock = DatagramSocket(user_socket)
@@ -196,8 +196,11 @@ class DatagramLink:
             except OSError as error:
                 reraise_signal_error(error)
                 raise ConnectError(reason_of(error), server=self._server.current) from error
-        self.socket = sock
         self._on_open(sock)
+        self.socket = sock
+        if self._core.closed:  # by a signal handler, which has missed this socket
+            self._close_socket()
+            self._core.check_open()
         return sock
 
     def disconnect(self, reason: str = "closed by this client") -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from contextlib import suppress
 from functools import partial
-from time import monotonic
+from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from _sunrpc_stdlib.forks import notice_fork
@@ -106,7 +106,8 @@ class DatagramConnection(SharedConnection):
         try:
             while not pending.done:
                 now = monotonic()
-                if now >= deadline or pending.xid not in core.pending:  # or has timed out before
+                has_timed_out_before = pending.xid not in core.pending and not pending.done
+                if now >= deadline or has_timed_out_before:
                     raise link.time_out(pending)
                 times = [link.retransmit_if_due(call, now) for call in list(core.pending.values())]
                 link.handle(self._receive(min([deadline, *times]) - now))
@@ -121,9 +122,9 @@ class DatagramConnection(SharedConnection):
     def _receive(self, seconds: float) -> bytes | OSError:
         """Return the next datagram or the network's error, or else b"" after `seconds`."""
         if (sock := self._link.socket) is None:
-            if self._core.closed:  # by a signal handler, after the call was sent
-                return b""
-            sock = self._link.open_socket()
+            # The client is closed, or has no route. A retransmission tries to open another socket.
+            sleep(0 if self._core.closed else min(max(seconds, 0), WAKE_TIMEOUT))
+            return b""
         try:
             try:
                 return sock.recv(RECEIVE_SIZE)
@@ -151,11 +152,6 @@ class DatagramConnection(SharedConnection):
         notice_fork()
         if not (self._link.socket is None or self._core.closed):
             close_unreferenced(self, self._server.current, self.close)
-
-    def _on_interrupt(self) -> None:
-        super()._on_interrupt()
-        if self._link.socket is not None:
-            _set_up(self._link.socket)  # the interrupt may have prevented this
 
     def after_fork(self) -> None:
         """Drop the parent's socket and calls."""
