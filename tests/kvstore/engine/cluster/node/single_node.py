@@ -59,7 +59,8 @@ async def started(
     ports = PeerPorts(NoPeers(), NoPeers(), NoPeers())
     with closing(DirectoryLock(config.data_dir)) as lock:
         vfs = vfs or OsVfs(lock.check)
-        node = await Node.start(config, vfs, lock, b"", initial_cluster, lambda _: ports)
+        node = await Node.open(config, vfs, lock, b"", initial_cluster, ports)
+        node.start()
         try:
             yield node
         finally:
