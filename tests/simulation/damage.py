@@ -101,7 +101,7 @@ def _damage_one_file(rng: random.Random, disk: FaultyDisk) -> str:
 
 
 def _has_same_data(first: Recovered, second: Recovered) -> bool:
-    base = max(first.raft_log.base, second.raft_log.base)
+    base = max(first.saved_log.base, second.saved_log.base)
     if _stored_log(first, base) != _stored_log(second, base):
         return False
     if first.state_machine.applied_index != second.state_machine.applied_index:
@@ -111,9 +111,9 @@ def _has_same_data(first: Recovered, second: Recovered) -> bool:
 
 
 def _stored_log(recovered: Recovered, base: int) -> object:
-    log, state = recovered.raft_log, recovered.wal.hard_state
-    entries = list(log.between(base, log.last_index)) if base < log.last_index else []
-    return state.term, state.vote, log.last_index, entries
+    log, state = recovered.saved_log, recovered.wal.hard_state
+    entries = [entry for entry in log.entries if entry.index > base]
+    return state.term, state.vote, log.base + len(log.entries), entries
 
 
 def content_of(state_machine: StateMachine) -> bytes:

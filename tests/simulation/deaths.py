@@ -17,6 +17,7 @@ from kvstore._generated import raft
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.members import members_of
 from kvstore.raft.members import changed_members
+from tests.kvstore.raft.internals import state_of
 from tests.simulation.progress import agreed_voters, require
 from tests.simulation.world import MAX_POSTPONEMENT, MS, RECOVERY_TIMEOUT, World
 
@@ -65,13 +66,10 @@ class DeathChecker:
             return (
                 leader is not None
                 and all(
-                    node.up and node.log.hard_state.commit >= leader.core.state.members_index
+                    node.up and node.log.hard_state.commit >= state_of(leader.core).members_index
                     for node in self._members(leader)
                 )
-                and (
-                    may_lag
-                    or {*leader.core.match_indices().values()} == {leader.core.state.log.last_index}
-                )
+                and (may_lag or {*leader.core.match_indices().values()} == {leader.core.last_index})
                 and agreed_voters(world) == leader.members.voters
             )
 
@@ -101,7 +99,7 @@ class DeathChecker:
         """Propose a change and then a write, and run until a random moment of the change."""
         world, rng = self._world, self._rng
         world.note(f"{leader.id} is asked for {change}, during which nodes will die")
-        log, events = leader.core.state.log, world.events
+        log, events = state_of(leader.core).log, world.events
         index = log.last_index + 1
         # The survivors disagree most if one of them gets other messages than the rest.
         everybody = sorted(members_of(leader.members))
@@ -155,12 +153,12 @@ class DeathChecker:
         world, commits = self._world, list[object]()
         what = f"commit after the death of {sorted(world.dead_nodes)}"
         self._require(what, lambda: commits, commits.append)
-        index = world.leader().core.state.log.committed if world.leader() else 0
+        index = world.leader().core.commit_index if world.leader() else 0
 
         def has_everybody_applied() -> bool:
             leader = world.leader()
             return leader is not None and all(
-                node.up and node.core.state.log.applied >= index for node in self._members(leader)
+                node.up and node.core.status().applied >= index for node in self._members(leader)
             )
 
         self._require(f"applied {what}", has_everybody_applied, lambda _: None)

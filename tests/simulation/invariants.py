@@ -24,7 +24,7 @@ def broken_invariants(replica: Replica) -> Iterator[str]:
     if replica.stopped:
         return
     applied_index = replica.state_machine.applied_index
-    if not applied_index <= replica._invalidated_index == replica.raft.state.log.committed:
+    if not applied_index <= replica._invalidated_index == replica.raft.commit_index:
         yield "has not invalidated exactly the committed entries"
     if replica.applier.pending and not (replica._apply_queued or replica.applier.loading):
         yield "has entries to apply, but no slice is scheduled"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from kvstore._generated import raft
 from kvstore.mvcc.command_results import RequestError
 from kvstore.mvcc.members import members_of
+from tests.kvstore.raft.internals import state_of
 from tests.simulation.world import MS, NoProgress, World
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def progress_bound(election_timeout: int, sync_time: int, round_trip: int) -> in
 
 def agreed_voters(world: World) -> tuple[int, ...]:
     """Return the newest voters if all of them know it and no change is pending, else ()."""
-    states = {node.id: node.core.state for node in world.nodes.values() if node.up}
+    states = {node.id: state_of(node.core) for node in world.nodes.values() if node.up}
     if not states:
         return ()
     members = max(states.values(), key=lambda state: state.members_known_to).members
@@ -139,10 +140,10 @@ class ProgressChecker:
                 world.start(member.id)
 
         def has_caught_up() -> bool:
-            return bool(member.up and member.core.state.log.applied >= index)
+            return bool(member.up and member.core.status().applied >= index)
 
         self._require("new member", lambda: member.up, request)
-        index = max(node.core.state.log.committed for node in world.nodes.values() if node.up)
+        index = max(node.core.commit_index for node in world.nodes.values() if node.up)
         self._require("new member that has caught up", has_caught_up)
 
     def _require(

@@ -12,6 +12,7 @@ from kvstore._generated import kv, raft
 from kvstore.engine.cluster.replica.reads import ReadLease
 from kvstore.raft.election import Candidate
 from kvstore.raft.messages import Message
+from tests.kvstore.raft.internals import role_of, state_of
 from tests.simulation.nodes import NodeMember
 from tests.simulation.scenario import SAFE_CLOCK_DRIFT
 
@@ -86,13 +87,13 @@ class ReadLeaseChecker:
         if member.is_leader and self._is_safe:
             self._led_terms[member.id] = member.term
             self._check_no_other_lease(member)
-        if isinstance(member.core.role, Candidate):
+        if isinstance(role_of(member.core), Candidate):
             self._counts["elections during a read lease"] += self._holder() is not None
         holder = self._relying_leader(member)
         if holder is not None and member.replica.leader != holder.id:
             is_abstaining = member.replica.first_election.is_abstaining
             # After a restart, a node has no leader, and keeps its promise by abstaining.
-            if not is_abstaining or (member.core.state.vote and member.term > holder.term):
+            if not is_abstaining or (state_of(member.core).vote and member.term > holder.term):
                 self._report_broken_promise(member)
 
     def _relying_leader(self, member: NodeMember) -> NodeMember | None:

@@ -21,6 +21,7 @@ from tests.kvstore.raft.cores import (
     tell,
     tick,
 )
+from tests.kvstore.raft.internals import state_of
 from tests.kvstore.records import entry
 
 pytestmark = pytest.mark.core
@@ -54,13 +55,13 @@ def test_entry_that_was_replaced_and_restored_is_not_durable_yet() -> None:
         writes.append(begin_write(core))
     for write, count in zip(writes, (0, 0, 1), strict=True):
         core.written(write.number)
-        assert core.state.log.durable == len(settle(core)) == count
+        assert core.status().durable == len(settle(core)) == count
 
 
 def test_commit_index_waits_for_the_next_write() -> None:
     core = core_of(1, 2, 3, entries=log_of(1), term=1)
     tell(core, raft.heartbeat, commit=1)
-    assert core.state.is_durable
+    assert state_of(core).is_durable
     settle(core)
     core.save_commit()
     assert begin_write(core).hard_state == raft.hard_state(1, 0, 1)
@@ -102,9 +103,9 @@ def test_leaders_copy_counts_only_on_disk(size: int, followers: list[int], commi
     write = core.take_output().write
     for follower in followers:
         tell(core, raft.append_accepted, follower, index=2)
-    assert core.state.log.committed == committed
+    assert core.commit_index == committed
     core.written(write.number)
-    assert core.state.log.committed == 2
+    assert core.commit_index == 2
 
 
 def test_write_of_an_earlier_term_releases_no_reply() -> None:
@@ -125,7 +126,7 @@ def test_unwritten_entry_is_neither_applied_nor_dropped() -> None:
     output = core.take_output()
     assert (output.has_new_commit, output.to_apply) == (True, ())
     with pytest.raises(InvariantError):
-        core.state.log.compact(1)
+        core.compact(1)
     core.written(output.write.number)
     assert core.take_output().to_apply == log_of(1)
 
@@ -151,7 +152,7 @@ def test_torn_write_commits_no_wrong_entry(written: int) -> None:
     disk.append(write.entries[:written])
     if written > 2:
         disk.write(write)
-    log = restarted(disk).state.log
+    log = state_of(restarted(disk)).log
     assert [*log.between(0, log.committed)] == (log_of(2, 2) if written > 2 else [])
 
 

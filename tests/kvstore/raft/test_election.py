@@ -24,6 +24,7 @@ from tests.kvstore.raft.cores import (
     tell,
     tick,
 )
+from tests.kvstore.raft.internals import role_of, state_of
 from tests.kvstore.records import member_change, members
 
 pytestmark = pytest.mark.core
@@ -33,7 +34,7 @@ def test_lonely_node_starts_no_term() -> None:
     core = core_of(1, 2, 3, term=1)
     tick(core, 5 * TIMEOUT)
     assert len(sent(core, raft.vote_request)) == 5
-    assert core.state.term == 1
+    assert core.term == 1
 
 
 def test_late_pre_vote_is_no_vote() -> None:
@@ -90,7 +91,7 @@ def test_consent_of_an_earlier_leader_ends_no_promise(cause: raft.election_cause
     core = core_of(1, 2, 3, term=2)
     tell(core, raft.heartbeat, 3)
     tell(core, raft.vote_request, cause=cause)
-    assert (core.leader, core.state.vote) == (3, 0)
+    assert (core.leader, state_of(core).vote) == (3, 0)
 
 
 def test_hopeless_candidate_delays_nobody() -> None:
@@ -127,7 +128,7 @@ def test_vote_survives_new_roles_and_a_restart() -> None:
     core.written(1)
     tell(core, raft.heartbeat)
     tick(core, TIMEOUT)
-    assert isinstance(core.role, Candidate)
+    assert isinstance(role_of(core), Candidate)
     for voter in (core, restarted(disk)):
         tell(voter, raft.vote_request, 3)
         assert not sent(voter, raft.vote_reply, 3)[0].is_granted
@@ -149,7 +150,7 @@ def test_pre_vote_changes_no_term_vote_or_timer() -> None:
         assert sent(core, raft.vote_reply)[0].is_granted
         core.tick()
     assert sent(core, raft.vote_request)
-    assert (core.state.term, core.state.vote) == (1, 0)
+    assert (core.term, state_of(core).vote) == (1, 0)
 
 
 def test_each_voter_counts_once() -> None:
@@ -157,9 +158,9 @@ def test_each_voter_counts_once() -> None:
     core.campaign()
     for is_pre_vote in (True, False):
         settle(core)
-        role = core.role
+        role = role_of(core)
         for voter in (2, 2, 6, 7, 3):
-            assert core.role is role
+            assert role_of(core) is role
             tell(core, raft.vote_reply, voter, is_pre_vote=is_pre_vote, is_granted=True)
     assert core.is_leader
 
@@ -172,7 +173,7 @@ def test_node_with_the_best_log_learns_the_highest_term() -> None:
     complete.campaign()
     tell(complete, raft.term_notice, term=9)
     elect(complete, 2)
-    assert complete.state.term == 10
+    assert complete.term == 10
 
 
 def test_each_round_draws_a_new_timeout() -> None:
@@ -192,9 +193,9 @@ def test_late_vote_elects_a_candidate_but_no_former_leader() -> None:
     for voter in (2, 3):
         settle(core)
         tick(core, 100 * TIMEOUT)
-        assert core.role.is_pre_vote
+        assert role_of(core).is_pre_vote
         tell(core, raft.vote_reply, voter, is_granted=True)
-        assert (core.state.term, core.is_leader) == (1, voter == 2)
+        assert (core.term, core.is_leader) == (1, voter == 2)
 
 
 def test_voter_refuses_pre_votes_while_it_stores_its_vote() -> None:
@@ -232,4 +233,4 @@ def test_leader_ignores_a_returning_node_unless_it_is_ahead() -> None:
     tell(core, raft.term_notice, 9, term=5)
     assert (settle(core), core.is_leader) == ([], True)
     tell(core, raft.term_notice, term=5)
-    assert (core.state.term, core.is_leader) == (5, False)
+    assert (core.term, core.is_leader) == (5, False)

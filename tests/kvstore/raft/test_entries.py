@@ -22,6 +22,7 @@ from tests.kvstore.raft.cores import (
     tell,
     tick,
 )
+from tests.kvstore.raft.internals import state_of
 from tests.kvstore.records import entry, members
 
 pytestmark = pytest.mark.core
@@ -33,14 +34,14 @@ def test_earlier_term_is_not_committed_by_counting() -> None:
     settle(core)
     for index, committed in ((1, 0), (2, 2)):
         tell(core, raft.append_accepted, index=index)
-        assert core.state.log.committed == committed
+        assert core.commit_index == committed
 
 
 def test_former_leader_only_learns_the_term() -> None:
     core = core_of(1, 2, 3, entries=log_of(2), term=2)
     tell(core, raft.append, term=1, entries=log_of(1))
     assert settle(core) == [raft.term_notice(2, 1, 2)]
-    assert core.state.log.last_term == 2
+    assert core.status().last_term == 2
 
 
 def test_both_sides_skip_whole_terms() -> None:
@@ -69,7 +70,7 @@ def test_backlog_is_limited_but_admits_one_proposal() -> None:
     core.propose([bytes(100)])
     with pytest.raises(ProposalDroppedError):
         core.propose([b"a"])
-    assert core.state.log.last_index == 2
+    assert core.last_index == 2
 
 
 def test_contradiction_of_the_committed_log_stops_the_node() -> None:
@@ -90,11 +91,11 @@ def test_late_append_neither_cuts_nor_commits_the_tail(base: int) -> None:
     tell(core, raft.heartbeat, commit=base)
     settle(core)
     core.applied(base)
-    core.state.log.compact(base)
+    core.compact(base)
     tell(core, raft.append, commit=3, entries=log_of(1))
     tell(core, raft.commit_notice, commit=3, commit_term=2)
     assert settle(core) == [raft.append_accepted(2, 1, 2, index=1)]
-    assert (core.state.log.committed, core.state.log.last_index) == (1, 3)
+    assert (core.commit_index, core.last_index) == (1, 3)
 
 
 def test_lost_window_is_sent_again_at_the_pace_of_the_clock() -> None:
@@ -126,7 +127,7 @@ def test_large_entries_are_applied_one_by_one(limit: int) -> None:
     tell(core, raft.heartbeat, commit=3)
     for index in (1, 2, 3):
         settle(core)
-        assert core.state.log.applying == index
+        assert state_of(core).log.applying == index
         core.applied(index)
 
 
@@ -167,13 +168,13 @@ def test_clock_recovers_a_lost_reply_and_a_lost_commit_notice() -> None:
 def test_heartbeat_commits_only_what_the_follower_has_accepted() -> None:
     core = leader_of(1, 2, conf_state=members(1, 2, 3))
     core.tick()
-    assert (core.state.log.committed, sent(core, raft.heartbeat, 3)[0].commit) == (1, 0)
+    assert (core.commit_index, sent(core, raft.heartbeat, 3)[0].commit) == (1, 0)
 
 
 def test_first_entry_of_a_term_ignores_the_backlog() -> None:
     core = core_of(1, 2, 3, entries=[entry(1, bytes(100))], term=1, max_backlog_bytes=0)
     elect(core, 2)
-    assert core.state.log.last_term == 2
+    assert core.status().last_term == 2
 
 
 @pytest.mark.parametrize("event", ["send_postponed", "tick"])
@@ -181,7 +182,7 @@ def test_postponed_entries_need_no_preferred_follower(event: str) -> None:
     core = leader_of(1, 2, 3)
     core.set_preferred_followers([3])
     core.propose([b"a"])
-    assert (sent(core, raft.append), core.state.has_postponed) == ([], True)
+    assert (sent(core, raft.append), core.has_postponed) == ([], True)
     getattr(core, event)()
     assert sent(core, raft.append)[-1].entries[0].data == b"a"
 

@@ -24,6 +24,7 @@ from tests.kvstore.raft.cores import (
     tell,
     tick,
 )
+from tests.kvstore.raft.internals import role_of
 from tests.kvstore.records import entry, member_change, members
 
 pytestmark = pytest.mark.core
@@ -49,7 +50,7 @@ def test_invalid_change_is_dropped(kind: int, node: int) -> None:
     with pytest.raises(ProposalDroppedError):
         core.propose_change(member_change(kind, node))
     core.propose_change(ADD_4)
-    assert core.state.log.last_index == 2
+    assert core.last_index == 2
 
 
 def test_successor_applies_a_change_before_it_campaigns() -> None:
@@ -64,8 +65,8 @@ def test_successor_applies_a_change_before_it_campaigns() -> None:
 def test_torn_write_leaves_no_node_two_changes_behind() -> None:
     core = core_of(1, 2, 3, entries=[change_at(1), change_at(2)], term=0)
     core.campaign()
-    assert isinstance(core.role, Follower)
-    assert (core.state.term, core.state.log.committed) == (1, 1)
+    assert isinstance(role_of(core), Follower)
+    assert (core.term, core.commit_index) == (1, 1)
 
 
 def test_learner_votes_but_does_not_campaign() -> None:
@@ -94,10 +95,10 @@ def test_candidate_learns_of_a_removal_from_a_refusal(remaining: int) -> None:
     core = core_of(1, 2, entries=[change_at(1)], term=1)
     core.campaign()
     tell(core, raft.vote_reply, is_pre_vote=True, commit=1, commit_term=1)
-    assert core.state.log.committed == 1
+    assert core.commit_index == 1
     core.set_members(1, members(remaining))
     settle(core)
-    assert not isinstance(core.role, Candidate)
+    assert not isinstance(role_of(core), Candidate)
     assert core.is_leader == (remaining == 1)
 
 
@@ -110,11 +111,11 @@ def test_other_encoding_of_one_change_is_read(count: int, expected: object) -> N
 
 def test_snapshot_is_prepared_before_a_new_member_starts() -> None:
     core = leader_of(1)
-    core.state.log.compact(1)
+    core.compact(1)
     core.propose_change(ADD_4)
     settle(core)
     core.set_members(2, members(1, 4))
-    assert core.state.log.wants_snapshot
+    assert core.status().wants_snapshot
 
 
 def test_new_voter_gets_a_timeout_to_reply() -> None:
@@ -155,7 +156,7 @@ def test_copies_of_learners_and_strangers_commit_nothing() -> None:
     settle(core)
     for node in (3, 9):
         tell(core, raft.append_accepted, node, index=2)
-    assert core.state.log.committed == 1
+    assert core.commit_index == 1
 
 
 def test_unknown_node_can_be_elected_and_followed() -> None:
@@ -212,9 +213,9 @@ def test_commit_notice_counts_from_any_node(
     core = core_of(1, 2, 3, entries=log_of(1, 2, 2), term=3)
     if is_candidate:
         core.campaign()
-    role = core.role
+    role = role_of(core)
     tell(core, raft.commit_notice, term=term, commit=commit, commit_term=commit_term)
-    assert (core.state.log.committed, core.role, core.leader) == (expected, role, 0)
+    assert (core.commit_index, role_of(core), core.leader) == (expected, role, 0)
 
 
 def test_request_to_take_over_expires() -> None:

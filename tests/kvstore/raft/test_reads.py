@@ -6,7 +6,7 @@ import pytest
 
 from kvstore._generated import raft
 from kvstore.raft.core import Raft
-from kvstore.raft.state import ReadPermit
+from kvstore.raft.output import ReadPermit
 from tests.kvstore.raft.cores import (
     begin_write,
     core_of,
@@ -68,7 +68,7 @@ def test_smaller_majority_releases_entries_and_reads() -> None:
     settle(core)
     core.request_read(b"a")
     core.set_members(2, members(1))
-    assert (core.state.log.committed, permits(core)) == (3, [ReadPermit(b"a", 2)])
+    assert (core.commit_index, permits(core)) == (3, [ReadPermit(b"a", 2)])
 
 
 def test_only_voter_reads_after_its_first_write() -> None:

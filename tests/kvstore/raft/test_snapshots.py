@@ -18,6 +18,7 @@ from tests.kvstore.raft.cores import (
     tell,
     tick,
 )
+from tests.kvstore.raft.internals import state_of
 from tests.kvstore.records import entry, members
 
 pytestmark = pytest.mark.core
@@ -25,10 +26,10 @@ pytestmark = pytest.mark.core
 
 def test_lost_snapshot_is_sent_again() -> None:
     core = leader_of(1, 2, conf_state=members(1, 2, 3))
-    core.state.log.compact(1)
+    core.compact(1)
     tell(core, raft.append_rejected, 3)
-    assert core.state.log.wants_snapshot
-    core.state.log.snapshot_made(raft.snapshot_metadata(1, 1, members(1, 2, 3)))
+    assert core.status().wants_snapshot
+    core.offer_snapshot(raft.snapshot_metadata(1, 1, members(1, 2, 3)))
     for _ in range(2):
         core.tick()
         (probe,) = sent(core, raft.append, 3)
@@ -46,7 +47,7 @@ def test_snapshot_replaces_only_a_log_that_lacks_it(
 ) -> None:
     core = core_of(1, 2, 3, entries=log_of(1, 1, 1), term=2)
     tell(core, raft.install_snapshot, snapshot=raft.snapshot_metadata(2, term, members(1, 2, 3)))
-    log = core.state.log
+    log = state_of(core).log
     assert (log.committed, log.last_index, log.durable) == (2, last_index, durable)
     assert settle(core) == [raft.append_accepted(2, 1, 2, index=2)]
 
@@ -59,7 +60,7 @@ def test_snapshot_overtakes_a_change_that_is_being_applied() -> None:
     core.set_members(1, members(1, 2, 3, 4))
     settle(core)
     core.applied(1)
-    assert (core.state.members, core.state.log.applied) == (members(1, 2), 9)
+    assert (state_of(core).members, core.status().applied) == (members(1, 2), 9)
 
 
 def test_everything_waits_for_the_second_of_two_snapshots() -> None:
@@ -75,13 +76,13 @@ def test_everything_waits_for_the_second_of_two_snapshots() -> None:
     assert core.take_output() is None
     core.written(writes[1].number)
     assert [reply.index for reply in sent(core, raft.append_accepted)] == [9, 10]
-    assert core.state.log.applying == 10
+    assert state_of(core).log.applying == 10
 
 
 def test_only_an_acceptance_ends_the_wait_for_a_snapshot() -> None:
     core = leader_of(1, 2, conf_state=members(1, 2, 3))
-    core.state.log.compact(1)
-    core.state.log.snapshot_made(raft.snapshot_metadata(1, 1, members(1, 2)))
+    core.compact(1)
+    core.offer_snapshot(raft.snapshot_metadata(1, 1, members(1, 2)))
     tell(core, raft.append_rejected, 3)
     assert sent(core, raft.install_snapshot, 3)
     core.propose([b"a"])
@@ -97,7 +98,7 @@ def test_outdated_snapshot_is_only_answered() -> None:
     settle(core)
     install(core, 5, 2, 3)
     assert settle(core) == [raft.append_accepted(2, 1, 1, index=9)]
-    assert (core.state.log.last_index, core.state.members) == (9, members(1, 2, 3))
+    assert (core.last_index, state_of(core).members) == (9, members(1, 2, 3))
 
 
 def test_snapshot_from_before_joining_replaces_log_and_members() -> None:
@@ -105,15 +106,15 @@ def test_snapshot_from_before_joining_replaces_log_and_members() -> None:
     install(core, 2, 2, 4, term=2)
     write = begin_write(core)
     assert write.snapshot == raft.snapshot_metadata(2, 2, members(2, 4))
-    assert (core.state.log.last_index, core.state.members) == (2, members(2, 4))
+    assert (core.last_index, state_of(core).members) == (2, members(2, 4))
     core.written(write.number)
     assert settle(core) == [raft.append_accepted(2, 1, 2, index=2)]
 
 
 def test_follower_that_catches_up_otherwise_gets_entries_again() -> None:
     core = leader_of(1, 2, conf_state=members(1, 2, 3))
-    core.state.log.compact(1)
-    core.state.log.snapshot_made(raft.snapshot_metadata(1, 1, members(1, 2, 3)))
+    core.compact(1)
+    core.offer_snapshot(raft.snapshot_metadata(1, 1, members(1, 2, 3)))
     tell(core, raft.append_rejected, 3)
     assert sent(core, raft.install_snapshot, 3)
     tell(core, raft.append_accepted, 3, index=1)
@@ -132,15 +133,15 @@ def test_silent_follower_pins_no_entries_and_gets_no_snapshot() -> None:
     assert core.last_unneeded_index(max_silence=1) == 2
     settle(core)
     core.applied(2)
-    core.state.log.compact(2)
-    core.state.log.snapshot_made(raft.snapshot_metadata(2, 1, members(1, 2, 3)))
+    core.compact(2)
+    core.offer_snapshot(raft.snapshot_metadata(2, 1, members(1, 2, 3)))
     tick(core, 3)
     assert not sent(core, raft.install_snapshot, 3)
 
 
 def test_follower_pins_the_entries_after_the_snapshot_that_it_needs() -> None:
     core = leader_of(1, 2, conf_state=members(1, 2, 3))
-    log = core.state.log
+    log = state_of(core).log
     core.propose([b"a"] * 3)
     tell(core, raft.append_accepted, index=4)
     settle(core)

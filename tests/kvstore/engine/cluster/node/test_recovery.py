@@ -146,7 +146,8 @@ def test_snapshot_replaces_older_log(tmp_path: Path) -> None:
     writer.finish()
     recovered = recover(config(tmp_path))
     recovered.wal.close()
-    assert recovered.raft_log.last_index == pin.point.index == entries[-1].index + 5
+    saved_log = recovered.saved_log
+    assert saved_log.base + len(saved_log.entries) == pin.point.index == entries[-1].index + 5
     assert recovered.state_machine.keys == state_machine.keys == 6
     run_once(tmp_path, put(b"c"))
 
