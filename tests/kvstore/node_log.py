@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvstore._generated import command as commands
 from kvstore.mvcc.log_commands import decode
-from kvstore.repair.restore import LOG_DIRECTORY
+from kvstore.storage.layout import LOG_DIRECTORY
 from kvstore.storage.recovery import LogReader, list_segments
 from kvstore.storage.vfs import OsVfs
 

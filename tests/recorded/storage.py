@@ -8,6 +8,7 @@ from pathlib import Path
 
 from kvstore._generated import raft
 from kvstore.storage import directory as small_files
+from kvstore.storage.layout import SMALL_FILES
 from kvstore.storage.segment_format import TERM, LogOwner, RecordKind, pack_batch
 from kvstore.storage.snapshots import SnapshotStore, snapshot_name
 from kvstore.storage.stored_log import SnapshotPoint
@@ -94,7 +95,7 @@ def write_small_files(directory: Path) -> str:
         newest_batch.write(SEQUENCE)
     small_files.write_last_led_term(vfs, directory, LAST_STATE.term)
     small_files.write_shared_memory_id(vfs, directory, 7)
-    paths = [directory / name for name in small_files.FILE_NAMES if name != "lock"]
+    paths = [directory / name for name in SMALL_FILES if name != "lock"]
     return "".join(f"{path.name}:{path.read_bytes().hex()}\n" for path in paths)
 
 

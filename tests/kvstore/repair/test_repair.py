@@ -17,14 +17,13 @@ from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.mvcc.terms import pack_timestamp
 from kvstore.repair.restore import (
-    LOG_DIRECTORY,
-    SNAPSHOT_DIRECTORY,
     merge_sources,
     read_sources,
     read_state,
 )
 from kvstore.repair.saved_snapshot import save
 from kvstore.storage.directory import ExpectedLog, write_expected_log
+from kvstore.storage.layout import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
 from kvstore.storage.recovery import stored_identity
 from kvstore.storage.segment_format import LogOwner
 from kvstore.storage.snapshots import SnapshotStore

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.config import JOINING_MARKER, NodeConfig
-from kvstore.engine.cluster.node.recovery import InitialCluster, log_directory, recover
+from kvstore.config import NodeConfig
+from kvstore.engine.cluster.node.recovery import InitialCluster, recover
 from kvstore.engine.cluster.peers.connection import STEP_TIMEOUT
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.server.data_dir import Directory, open_directory
 from kvstore.storage.directory import write_last_led_term
 from kvstore.storage.errors import CorruptionError
+from kvstore.storage.layout import JOINING_MARKER, LOG_DIRECTORY
 from kvstore.storage.segment_format import LogOwner
 from kvstore.storage.snapshots import SnapshotStore
 from kvstore.storage.vfs import OsVfs
@@ -76,7 +77,9 @@ def test_empty_log_counts_only_for_joining_node(
     """
     open_and_close(tmp_path)
     Wal.create(
-        log_directory(config(tmp_path)), LogOwner(CLUSTER_ID, node_id=1), segment_size=4096
+        config(tmp_path).data_dir / LOG_DIRECTORY,
+        LogOwner(CLUSTER_ID, node_id=1),
+        segment_size=4096,
     ).close()
     assert open_and_close(tmp_path).cluster_id == 0
     (tmp_path / JOINING_MARKER).touch()

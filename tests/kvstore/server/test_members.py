@@ -15,7 +15,7 @@ import pytest
 import kvstore
 from kvstore import errors
 from kvstore.client.admin import Admin
-from kvstore.config import CLAIMED_MARKER, REMOVED_MARKER
+from kvstore.storage.layout import CLAIMED_MARKER, REMOVED_MARKER
 from tests.kvstore.cluster import READY_WITHIN, Cluster, Kvd, fetch, kvctl, within
 from tests.support.environment.network_namespaces import command
 from tests.support.environment.ports import free_ports

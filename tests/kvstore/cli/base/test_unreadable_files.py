@@ -13,7 +13,8 @@ from kvstore.cli.main import PROGRAM
 from kvstore.local_cluster.directory import ClusterDirectory
 from kvstore.server.data_dir import open_directory
 from kvstore.server.options import parse
-from kvstore.storage.directory import IDENTITY, DirectoryLock
+from kvstore.storage.directory import DirectoryLock
+from kvstore.storage.layout import IDENTITY
 from tests.kvstore.cluster import KEY_FILE, Kvd, run
 from tests.support.environment.file_access import failing_stat
 from tests.support.environment.network_namespaces import command, run_in_process

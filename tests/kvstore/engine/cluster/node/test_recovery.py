@@ -11,13 +11,14 @@ import pytest
 from kvstore._generated import command as commands
 from kvstore._generated import kv, raft
 from kvstore.config import NodeConfig
-from kvstore.engine.cluster.node.recovery import Replay, align_log, log_directory, recover
+from kvstore.engine.cluster.node.recovery import Replay, align_log, recover
 from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError
 from kvstore.engine.cluster.replica.options import THIS_RELEASE
 from kvstore.engine.errors import NodeError
 from kvstore.mvcc.log_commands import decode
 from kvstore.mvcc.state_machine import StateMachine
 from kvstore.storage.errors import CorruptionError, WrongOwnerError
+from kvstore.storage.layout import LOG_DIRECTORY
 from kvstore.storage.recovery import read_log
 from kvstore.storage.segment_format import LogOwner
 from kvstore.storage.snapshots import SnapshotStore
@@ -61,7 +62,7 @@ def run_once(directory: Path, *changes: commands.command) -> int:
 def append_to_log(directory: Path, *entries: raft.entry) -> None:
     """Append entries to the log of a new node, as another release might have written them."""
     cluster_id = run_once(directory)
-    with reopen_log(log_directory(config(directory)), LogOwner(cluster_id, 1)) as wal:
+    with reopen_log(directory / LOG_DIRECTORY, LogOwner(cluster_id, 1)) as wal:
         wal.append(entries)
 
 
@@ -123,14 +124,14 @@ async def test_directory_of_another_node_is_rejected(tmp_path: Path) -> None:
 
 
 def test_unfinished_new_log_is_completed(tmp_path: Path) -> None:
-    Wal.create(log_directory(config(tmp_path)), LogOwner(77, 1)).close()
+    Wal.create(tmp_path / LOG_DIRECTORY, LogOwner(77, 1)).close()
     assert run_once(tmp_path, put(b"a")) == 77
 
 
 def test_snapshot_replaces_older_log(tmp_path: Path) -> None:
     """Simulate a crash after a snapshot was received, but before the log was changed."""
     identity = LogOwner(run_once(tmp_path, put(b"a")), 1)
-    entries = read_log(OsVfs(), log_directory(config(tmp_path)), identity).log.entries
+    entries = read_log(OsVfs(), tmp_path / LOG_DIRECTORY, identity).log.entries
     state_machine = StateMachine()
     conf_state = members(1)
     state_machine.apply_members(entries[0], conf_state, raft.conf_change.from_xdr(entries[0].data))
