@@ -17,7 +17,9 @@ from kvstore.engine.cluster.replica.replica import Replica
 def broken_invariants(replica: Replica) -> Iterator[str]:
     """Yield a description of each invariant that does not hold."""
     lease = replica.read_coordinator.lease
-    if (lease.expires_at or lease.published_expiry) and (replica.stopped or not replica.is_leader):
+    if (lease.expires_at or lease.published_expiry) and (
+        replica.stopped or not replica.raft.is_leader
+    ):
         yield "holds a read lease, but does not lead"
     if replica._failure_reason and replica.has_waiters:
         yield "has failed, but callers still wait"

@@ -90,7 +90,7 @@ class ReadLeaseChecker:
         if isinstance(role_of(member.core), Candidate):
             self._counts["elections during a read lease"] += self._holder() is not None
         holder = self._relying_leader(member)
-        if holder is not None and member.replica.leader != holder.id:
+        if holder is not None and member.replica.raft.leader != holder.id:
             is_abstaining = member.replica.first_election.is_abstaining
             # After a restart, a node has no leader, and keeps its promise by abstaining.
             if not is_abstaining or (state_of(member.core).vote and member.term > holder.term):
@@ -118,7 +118,9 @@ class ReadLeaseChecker:
         free_nodes = {
             node.id
             for node in self._world.nodes.values()
-            if node.up and not node.replica.leader and not node.replica.first_election.is_abstaining
+            if node.up
+            and not node.replica.raft.leader
+            and not node.replica.first_election.is_abstaining
         }
         if (
             2 * len(free_nodes.intersection(voters)) > len(voters)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.memory import Share
 
 if TYPE_CHECKING:
-    from kvstore.engine.cluster.node.sent_snapshots import DiskExecutor
+    from kvstore.engine.cluster.replica.interfaces import DiskExecutor
     from kvstore.mvcc.state_machine import StateMachine
 
 TRIM_INTERVAL_NS: Final = 1_000_000_000

@@ -112,7 +112,7 @@ class ReadPathMixin:
     async def has_quorum(self, seconds: float) -> bool:
         """Return True if a leader confirms within `seconds` that a majority follows it.
 
-        Unlike `Replica.leader`, this is also correct if the process was suspended for a while.
+        Unlike `Raft.leader`, this is also correct if the process was suspended for a while.
         """
         permit: asyncio.Future[ReadIndexResult] = self._loop.create_future()
         try:

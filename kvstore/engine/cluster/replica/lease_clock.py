@@ -169,7 +169,7 @@ class LeaseExpiry:
         A new leader proposes none until it has applied an entry of its own term.
         """
         replica = self._replica
-        if replica.is_leader and replica.state_machine.applied_term == replica.raft.term:
+        if replica.raft.is_leader and replica.state_machine.applied_term == replica.raft.term:
             command = self.lease_clock.next_command(self._clock.now(), replica.state_machine)
             on_settled: Callable[[], None] = self.lease_clock.on_settled
             for part in split_command(command) if command is not None else ():
