@@ -45,8 +45,8 @@ _SOMETIMES_LOW = {
     "mvcc.snapshot_writer.PIECE_MAX": 1500,
     "mvcc.sorted_map._PART_SIZE": 2,
     "mvcc.sorted_map._BULK_ABOVE": 1,
-    "mvcc.store.MAX_COMPARED_CHANGES": 5,
-    "mvcc.store._MIN_COLLECTED_VERSIONS": 1,
+    "mvcc.versioned_store.MAX_COMPARED_CHANGES": 5,
+    "mvcc.versioned_store._MIN_COLLECTED_VERSIONS": 1,
     "raft.leader._MAX_READS": 2,
     "storage.snapshots.WRITE_SIZE": 1000,
     "storage.snapshots.SYNC_SIZE": 5000,
@@ -62,7 +62,7 @@ _SOMETIMES_LOW = {
 _VISIBLE: dict[str, tuple[int, *tuple[str, ...]]] = {
     "reply_bytes": (1000, "_generated.kv.KV_REPLY_MAX"),
     "leases": (6, "mvcc.leases.LEASES_MAX", "mvcc.snapshot_reader.LEASES_MAX"),
-    "keys_per_lease": (2, "mvcc.store.LEASE_KEYS_MAX"),
+    "keys_per_lease": (2, "mvcc.versioned_store.LEASE_KEYS_MAX"),
     "results_per_session": (
         4, "mvcc.sessions.SESSION_RESULTS_MAX", "mvcc.snapshot_reader.SESSION_RESULTS_MAX",
     ),

@@ -51,7 +51,7 @@ def drop_caller_in_fast_decoder(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(RANDOM_CALLS, "has wrong")
-@replaces("kvstore.mvcc.store.WriteBatch.roll_back")
+@replaces("kvstore.mvcc.versioned_store.WriteBatch.roll_back")
 def roll_back_without_leases(roll_back: Any, self: Any) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(self.leases, "move", lambda *_: None)
@@ -59,7 +59,7 @@ def roll_back_without_leases(roll_back: Any, self: Any) -> None:
 
 
 @mutant(RANDOM_CALLS, "has wrong")
-@replaces("kvstore.mvcc.store.leases_of")
+@replaces("kvstore.mvcc.versioned_store.leases_of")
 def ignore_rights_in_else_branch(leases_of: Any, change: Any) -> Any:
     if hasattr(change, "txn"):
         change = replace(change, txn=replace(change.txn, failure=()))
@@ -67,7 +67,7 @@ def ignore_rights_in_else_branch(leases_of: Any, change: Any) -> Any:
 
 
 @mutant(RANDOM_CALLS, "wrong pages")
-@replaces("kvstore.mvcc.store.RangeRead")
+@replaces("kvstore.mvcc.versioned_store.RangeRead")
 def read_next_page_at_newest_revision(read: Any, space: Any, op: Any, *revisions: int) -> Any:
     return read(space, replace(op, page=kv.kv_page(0, op.page.after)), *revisions)
 

@@ -9,7 +9,7 @@ from kvstore._generated import kv
 from kvstore.mvcc import leases
 from kvstore.mvcc.command_results import CLOCK_STEP_MAX_MS, ErrorResult, PutDone
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.mvcc.store import Store, WriteBatch
+from kvstore.mvcc.versioned_store import Store, WriteBatch
 from tests.kvstore.changes import (
     Change,
     advance_lease_clock,

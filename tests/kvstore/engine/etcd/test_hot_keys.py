@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore._generated import etcd_pb2 as pb
-from kvstore.engine.etcd.feed import Feed, Scope
+from kvstore.engine.etcd.change_feed import Feed, Scope
 from kvstore.engine.etcd.hot_keys import EtcdHotKeys
 from kvstore.engine.etcd.key_space import KeySpace
 from tests.kvstore.engine.etcd.fake_client import response

@@ -20,7 +20,7 @@ from kvstore.engine.cluster.node.large_reads import (
 from kvstore.engine.cluster.replica.reads import ReadCoordinator
 from kvstore.engine.errors import NodeError
 from kvstore.engine.interface import future_callback
-from kvstore.mvcc.store import Store
+from kvstore.mvcc.versioned_store import Store
 from tests.kvstore import changes
 from tests.kvstore.changes import EVERYTHING, as_command, range_op, single
 from tests.kvstore.cluster import eventually

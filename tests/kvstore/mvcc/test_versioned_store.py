@@ -18,7 +18,7 @@ from kvstore.mvcc.command_results import ErrorResult, RequestError, TxnDone
 from kvstore.mvcc.events import events
 from kvstore.mvcc.keyspace import CLUSTER, POLICY
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.mvcc.store import Store
+from kvstore.mvcc.versioned_store import Store
 from tests.kvstore import records
 from tests.kvstore.changes import (
     EVERYTHING,
