@@ -76,7 +76,7 @@ _MIN_COLLECTED_VERSIONS: Final = 32
 """Number of new versions from which a call of the collector is worth its fixed cost."""
 
 
-class Store:
+class VersionedStore:
     """All keys. `revision` is the newest one, `compacted_revision` the oldest readable one.
 
     `data_bytes` is the size of the keys and values of all stored versions. `written_bytes` is the
@@ -424,8 +424,8 @@ class WriteBatch(msgspec.Struct, eq=False):
     def authorize_new_leases(self, command: commands.command) -> None:
         """Raise `RequestError` (KV_DENIED) if a key was attached to a lease with keys of others.
 
-        `Store.authorize_leases` has checked the leases that the command names. This checks those
-        that it took from the state, such as the lease of another key.
+        `VersionedStore.authorize_leases` has checked the leases that the command names. This checks
+        those that it took from the state, such as the lease of another key.
         """
         if (rights := command.origin.lease_rights) is not None:
             self.leases.authorize(sorted({*self.new_leases} - {*leases_of(command.change)}), rights)

@@ -3,8 +3,8 @@
 The leader assumes that whatever it has sent will arrive, and sends ahead as far as a window allows.
 There is one way to recover, whether a message was lost, the logs differ or the follower is new: the
 follower rejects an append, and the leader starts a new *attempt* from the place that the rejection
-names. If that place is no longer in memory, the attempt begins with a snapshot. While a feed is
-stuck, an empty append goes out with each heartbeat to provoke an acceptance or a rejection.
+names. If that place is no longer in memory, the attempt begins with a snapshot. While the stream
+is stuck, an empty append goes out with each heartbeat to provoke an acceptance or a rejection.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kvstore.raft.state import State
 
 
-class Feed:
+class Replicator:
     """What a leader has sent to one follower, and what it has heard back."""
 
     def __init__(self, state: State, follower: int) -> None:

@@ -21,7 +21,7 @@ def broken_invariants(replica: Replica) -> Iterator[str]:
         replica.stopped or not replica.raft.is_leader
     ):
         yield "holds a read lease, but does not lead"
-    if replica._failure_reason and replica.has_waiters:
+    if replica._failure_reason and replica.has_pending_requests:
         yield "has failed, but callers still wait"
     if replica.stopped:
         return

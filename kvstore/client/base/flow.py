@@ -55,7 +55,7 @@ class StoreCall(NamedTuple, Generic[R]):
     `kind` is `READ`, `IDEMPOTENT` or `CHANGE`, and decides when the call may be retried.
     `max_node_wait` is how many seconds a node may hold the call before replying, for example while
     it waits for an event. A call `is_urgent` if it must arrive before a lease expires, and
-    `is_page` if its reply may have many values. For `meanwhile`, see `Send`. Unless a change
+    `is_page` if its reply may have many values. For `overlapped_work`, see `Send`. Unless a change
     `has_receipt`, its repetition may fail because an earlier attempt has succeeded.
     """
 
@@ -67,7 +67,7 @@ class StoreCall(NamedTuple, Generic[R]):
     max_node_wait: float = 0.0
     is_urgent: bool = False
     is_page: bool = False
-    meanwhile: Callable[[], None] | None = None
+    overlapped_work: Callable[[], None] | None = None
     has_receipt: bool = True
 
 
@@ -105,8 +105,8 @@ class Send(Struct, frozen=True, kw_only=True):
     `connect_timeout` seconds. `is_write` is true if the call may change something. While the
     cluster is slow, a silent node counts as alive for `slowness` times as long as usual.
 
-    `meanwhile` is short work that the driver should do while the node executes the call. It must
-    not raise an exception. The driver may skip it, repeat it, or run it after the call has ended.
+    `overlapped_work` is a short job that the driver should run while the node executes the call. It
+    must not raise an exception. The driver may skip it, repeat it, or run it after the call ends.
     """
 
     address: str
@@ -118,7 +118,7 @@ class Send(Struct, frozen=True, kw_only=True):
     is_write: bool
     is_long_poll: bool = False
     slowness: float = 1.0
-    meanwhile: Callable[[], None] | None = None
+    overlapped_work: Callable[[], None] | None = None
 
 
 class WakeEvent(Protocol):

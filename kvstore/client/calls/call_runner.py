@@ -283,7 +283,7 @@ class CallRunner:
                 is_write=call.kind != READ,
                 is_long_poll=call.max_node_wait > 0,
                 slowness=self.nodes.slowness(now),
-                meanwhile=call.meanwhile,
+                overlapped_work=call.overlapped_work,
             )
             try:
                 reply = yield send

@@ -86,5 +86,5 @@ def _parse_page(reply: _PackedReply) -> RangePage:
 
 def keep_packed(call: StoreCall[RangePage], previous: Sequence[kv.kv_item]) -> StoreCall[RangePage]:
     """Return a call that leaves its own items packed, and decodes the `previous` ones meanwhile."""
-    meanwhile = previous.decode if isinstance(previous, PackedItems) else None
-    return call._replace(procedure=_PROCEDURE, parse_reply=_parse_page, meanwhile=meanwhile)
+    decode = previous.decode if isinstance(previous, PackedItems) else None
+    return call._replace(procedure=_PROCEDURE, parse_reply=_parse_page, overlapped_work=decode)

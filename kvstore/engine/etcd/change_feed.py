@@ -63,7 +63,7 @@ class Change(NamedTuple):
     converted: dict[bool, kv.kv_event]
 
 
-class Feed:
+class ChangeFeed:
     """All changes in a scope, from the revision `first` up to `revision`."""
 
     def __init__(self, client: EtcdClient, scope: Scope, first: int) -> None:

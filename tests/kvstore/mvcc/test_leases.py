@@ -9,7 +9,7 @@ from kvstore._generated import kv
 from kvstore.mvcc import leases
 from kvstore.mvcc.command_results import CLOCK_STEP_MAX_MS, ErrorResult, PutDone
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.mvcc.versioned_store import Store, WriteBatch
+from kvstore.mvcc.versioned_store import VersionedStore, WriteBatch
 from tests.kvstore.changes import (
     Change,
     advance_lease_clock,
@@ -116,13 +116,13 @@ def test_inherited_lease_with_foreign_keys_is_denied(
 ) -> None:
     """A new kind of command may attach a key to a lease that it does not name."""
 
-    def copy_key(_store: Store, _change: Change, batch: WriteBatch) -> PutDone:
+    def copy_key(_store: VersionedStore, _change: Change, batch: WriteBatch) -> PutDone:
         source = batch.space.newest(b"b")
         assert source is not None
         batch.put(put_op(b"a", source.value, lease=source.lease))
         return PutDone(batch.revision, None)
 
-    monkeypatch.setattr(Store, "_write", copy_key)
+    monkeypatch.setattr(VersionedStore, "_write", copy_key)
     assert is_denied(state_machine, txn(), rule(b"a", b"c", b""))  # lacks the namespace "team"
     assert state_machine.get(b"", b"a", 0) is None
     assert state_machine.store.leases.count(1) == 2

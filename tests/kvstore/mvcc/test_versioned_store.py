@@ -18,7 +18,7 @@ from kvstore.mvcc.command_results import ErrorResult, RequestError, TxnDone
 from kvstore.mvcc.events import events
 from kvstore.mvcc.keyspace import CLUSTER, POLICY
 from kvstore.mvcc.state_machine import StateMachine
-from kvstore.mvcc.versioned_store import Store
+from kvstore.mvcc.versioned_store import VersionedStore
 from tests.kvstore import records
 from tests.kvstore.changes import (
     EVERYTHING,
@@ -59,8 +59,8 @@ def crowded(space: bytes) -> list[commands.command]:
     return [as_command(change, namespace=space) for change in changes]
 
 
-def build(history: list[commands.command]) -> tuple[Store, ReferenceStore]:
-    store, reference = Store(), ReferenceStore()
+def build(history: list[commands.command]) -> tuple[VersionedStore, ReferenceStore]:
+    store, reference = VersionedStore(), ReferenceStore()
     for command in history:
         assert outcome_of(store.apply(command)) == reference.apply(command)
         assert store.revision == reference.revision
@@ -94,7 +94,7 @@ def test_pages_add_up_to_the_range(
 
 
 def check_pages(
-    store: Store,
+    store: VersionedStore,
     reference: ReferenceStore,
     later: list[commands.command],
     space: bytes,
@@ -161,13 +161,13 @@ def test_rejected_command_changes_nothing(
 
 
 @pytest.fixture
-def store() -> Store:
+def store() -> VersionedStore:
     """Return a store at revision 6 with the keys a (created 2, changed 5), b (3) and d (4)."""
     changes = (put(b"a"), put(b"b", b"1"), put_all([b"c", b"d"], b"2"), put(b"a", b"3"))
     return build([*map(as_command, (*changes, delete(single(b"c"))))])[0]
 
 
-def read_keys(store: Store, op: kv.kv_range_op) -> bytes:
+def read_keys(store: VersionedStore, op: kv.kv_range_op) -> bytes:
     """Return the keys of all pages, joined."""
     read = store.range(b"", op)
     while not read.step(2):
@@ -198,11 +198,11 @@ def read_keys(store: Store, op: kv.kv_range_op) -> bytes:
         (range_op(min_mod_revision=4, limit=1), b"a|d"),
     ],
 )
-def test_range_returns_its_keys(store: Store, op: kv.kv_range_op, expected: bytes) -> None:
+def test_range_returns_its_keys(store: VersionedStore, op: kv.kv_range_op, expected: bytes) -> None:
     assert read_keys(store, op) == expected
 
 
-def test_size_of_page_is_limited(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_size_of_page_is_limited(store: VersionedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     for max_bytes, expected in ((1, b"a|b|d"), (4, b"ab|d")):
         monkeypatch.setattr(kv, "KV_REPLY_MAX", max_bytes)
         assert read_keys(store, range_op()) == expected
@@ -213,7 +213,7 @@ def test_size_of_page_is_limited(store: Store, monkeypatch: pytest.MonkeyPatch) 
     [({}, 3), ({"limit": 1}, 3), ({"min_mod_revision": 5}, 3), ({"limit": 1, "revision": 5}, 4)],
 )
 def test_range_in_transaction_counts_all_keys(
-    store: Store, fields: dict[str, int], count: int
+    store: VersionedStore, fields: dict[str, int], count: int
 ) -> None:
     (result,) = store.apply(as_command(txn(range_op(**fields)))).results
     assert result.range.count == count
@@ -228,7 +228,7 @@ def test_range_in_transaction_counts_all_keys(
         (kv.KV_TARGET_LEASE, 0),
     ],
 )
-def test_numbers_are_compared(store: Store, target: int, number: int) -> None:
+def test_numbers_are_compared(store: VersionedStore, target: int, number: int) -> None:
     for relation, expected in (
         (kv.KV_EQUAL, [False, True, False]),
         (kv.KV_NOT_EQUAL, [True, False, True]),
@@ -241,19 +241,19 @@ def test_numbers_are_compared(store: Store, target: int, number: int) -> None:
         assert [succeeds(store, comparison) for comparison in compares] == expected
 
 
-def succeeds(store: Store, *compares: kv.kv_compare) -> bool:
+def succeeds(store: VersionedStore, *compares: kv.kv_compare) -> bool:
     return store.apply(as_command(txn(compares=compares))).succeeded
 
 
 @pytest.mark.parametrize("keys", [single(b"c"), prefix(b"c")])
-def test_missing_key_has_zeros_and_no_value(store: Store, keys: kv.kv_key_range) -> None:
+def test_missing_key_has_zeros_and_no_value(store: VersionedStore, keys: kv.kv_key_range) -> None:
     assert succeeds(store, compare(keys, kv.KV_TARGET_MOD_REVISION, 0))
     assert not succeeds(store, compare(keys, kv.KV_TARGET_MOD_REVISION, 6))
     for relation in (kv.KV_EQUAL, kv.KV_NOT_EQUAL):
         assert not succeeds(store, compare(keys, kv.KV_TARGET_VALUE, relation=relation))
 
 
-def test_all_comparisons_must_hold_for_all_keys(store: Store) -> None:
+def test_all_comparisons_must_hold_for_all_keys(store: VersionedStore) -> None:
     true, false = (
         compare(EVERYTHING, kv.KV_TARGET_VALUE, value=value, relation=kv.KV_GREATER)
         for value in (b"0", b"1")
@@ -263,7 +263,7 @@ def test_all_comparisons_must_hold_for_all_keys(store: Store) -> None:
 
 
 @pytest.mark.parametrize(("revision", "code"), [(3, kv.KV_COMPACTED), (7, kv.KV_FUTURE_REVISION)])
-def test_unreadable_revision_is_rejected(store: Store, revision: int, code: int) -> None:
+def test_unreadable_revision_is_rejected(store: VersionedStore, revision: int, code: int) -> None:
     store.compact(4)
     store.compact(2)  # does nothing
     assert store.get(b"", b"a", 4).mod_revision == 2
@@ -274,7 +274,7 @@ def test_unreadable_revision_is_rejected(store: Store, revision: int, code: int)
     assert (store.revision, read_keys(store, range_op())) == (6, b"abd")
 
 
-def test_compaction_ends_at_newest_revision(store: Store) -> None:
+def test_compaction_ends_at_newest_revision(store: VersionedStore) -> None:
     with pytest.raises(RequestError, match="does not exist yet"):
         store.compact(7)
     store.compact(0)
@@ -285,7 +285,7 @@ def test_compaction_ends_at_newest_revision(store: Store) -> None:
 
 
 def test_watch_skips_only_known_changes_of_other_keys(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: VersionedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(garbage_collector, "MAX_CHANGES_BYTES", 700)  # three changes
     store.compact(6)
@@ -313,7 +313,9 @@ def test_only_namespaces_of_clients_are_listed() -> None:
     assert (page.more, last_page.more, store.keys) == (True, False, 3)
 
 
-def test_previous_items_must_fit_into_reply(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_previous_items_must_fit_into_reply(
+    store: VersionedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(kv, "KV_ITEMS_MAX", 2)
     assert store.apply(as_command(delete(flags=kv.KV_PREVIOUS))).code == kv.KV_TOO_LARGE
     assert store.apply(as_command(txn(range_op()))).code == kv.KV_TOO_LARGE
@@ -323,13 +325,13 @@ def test_previous_items_must_fit_into_reply(store: Store, monkeypatch: pytest.Mo
     assert store.apply(as_command(txn(range_op()))).code == kv.KV_TOO_LARGE
 
 
-def test_only_policy_of_cluster_counts(store: Store) -> None:
+def test_only_policy_of_cluster_counts(store: VersionedStore) -> None:
     for namespace, key in ((b"", POLICY), (b"team", POLICY), (CLUSTER, b"other")):
         store.apply(as_command(put(key), namespace=namespace))
     assert (store.policy, store.policy_revision) == (None, 0)
 
 
-def test_next_page_is_read_at_revision_of_first(store: Store) -> None:
+def test_next_page_is_read_at_revision_of_first(store: VersionedStore) -> None:
     read = store.range(b"", range_op(limit=1))
     assert read.step(100)
     store.apply(as_command(delete()))
@@ -345,12 +347,12 @@ def test_next_page_is_read_at_revision_of_first(store: Store) -> None:
         {"revision": 4, "page": kv.kv_page(5, b"a")},
     ],
 )
-def test_invalid_range_is_rejected(store: Store, fields: dict[str, Any]) -> None:
+def test_invalid_range_is_rejected(store: VersionedStore, fields: dict[str, Any]) -> None:
     assert store.apply(as_command(txn(range_op(**fields)))).code == kv.KV_INVALID
 
 
 def watch(
-    store: Store, first: int, *keys: kv.kv_key_range, limit: int = 0, flags: int = 0
+    store: VersionedStore, first: int, *keys: kv.kv_key_range, limit: int = 0, flags: int = 0
 ) -> list[bytes]:
     """Watch from revision `first`, and return the concatenated event keys of each reply."""
     position, replies = kv.kv_watch_position(first, 0), []
@@ -361,7 +363,7 @@ def watch(
     return replies
 
 
-def test_watch_gets_each_event_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_gets_each_event_once(store: VersionedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     assert watch(store, 0) == [b""]
     assert watch(store, 3, limit=2) == [b"bc", b"da", b"c"]
     assert watch(store, 2, single(b"a"), interval(b"d", b"")) == [b"ada"]
@@ -371,13 +373,15 @@ def test_watch_gets_each_event_once(store: Store, monkeypatch: pytest.MonkeyPatc
     assert watch(store, 4, flags=kv.KV_PREVIOUS) == [b"c", b"d", b"a", b"c"]
 
 
-def test_watch_of_future_revision_keeps_its_position(store: Store) -> None:
+def test_watch_of_future_revision_keeps_its_position(store: VersionedStore) -> None:
     position = kv.kv_watch_position(revision=9, offset=0)
     assert events(store.space(b""), 6, 0, (), position, limit=0, flags=0).next == position
 
 
 @pytest.mark.parametrize("revision", range(2, 7))
-def test_collection_keeps_compacted_revision_and_its_events(store: Store, revision: int) -> None:
+def test_collection_keeps_compacted_revision_and_its_events(
+    store: VersionedStore, revision: int
+) -> None:
     def read() -> object:
         position = kv.kv_watch_position(revision, 0)
         return events(store.space(b""), 6, revision, (), position, 0, kv.KV_PREVIOUS), [
@@ -392,7 +396,7 @@ def test_collection_keeps_compacted_revision_and_its_events(store: Store, revisi
 
 
 def test_collection_of_long_history_keeps_later_events() -> None:
-    store = Store()
+    store = VersionedStore()
     for _ in range(1100):
         store.apply(as_command(put_all([b"a", b"b"])))
     for count in (40, 2):

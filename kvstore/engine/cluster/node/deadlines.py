@@ -43,7 +43,7 @@ class Deadlines:
     def _sweep(self) -> None:
         self.sweep_timer = None
         self._replica.reject_expired()
-        if self._replica.has_waiters:
+        if self._replica.has_pending_requests:
             self.schedule_sweep()
 
     def stop(self) -> None:

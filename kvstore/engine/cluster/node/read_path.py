@@ -78,7 +78,7 @@ class ReadPathMixin:
             future: asyncio.Future[ReadIndexResult] = self._loop.create_future()
             callback = future_callback(future)
             deadline = self._deadlines.boot_time(call.wait_deadline)
-            waiter = self.replica.read_coordinator.permit_later(
+            read = self.replica.read_coordinator.permit_later(
                 consistency, max_age_ms, deadline, callback, call
             )
             call.on_cancel(lambda: callback(disconnect_error()))
@@ -86,7 +86,7 @@ class ReadPathMixin:
             try:
                 permit = await future
             finally:
-                waiter.cancel()
+                read.cancel()
         call.age_ms = permit.age_ms
 
     def _start_read(

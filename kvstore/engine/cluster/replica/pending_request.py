@@ -1,4 +1,4 @@
-"""Callers that wait for a response until their deadline."""
+"""Requests that wait for a response until their deadline."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ if TYPE_CHECKING:
     from kvstore.engine.errors import NodeError
 
 Result = TypeVar("Result")
-WaiterT = TypeVar("WaiterT", bound="Waiter[Any]")
+RequestT = TypeVar("RequestT", bound="PendingRequest[Any]")
 
 NEVER: Final = 1 << 63
 """The deadline of the cluster's own commands, which have no caller."""
 
 
-class Waiter(msgspec.Struct, Generic[Result], eq=False):
-    """A caller that gets one response. `deadline` is on the node's clock.
+class PendingRequest(msgspec.Struct, Generic[Result], eq=False):
+    """A request that gets one response. `deadline` is on the node's clock.
 
     `callback` gets the response. It is None after that, or if the caller has disconnected.
     """
@@ -39,6 +39,6 @@ class Waiter(msgspec.Struct, Generic[Result], eq=False):
         self.callback = None
 
 
-def find_expired(waiters: Iterable[WaiterT], now: int) -> list[WaiterT]:
-    """Return the callers that are still waiting past their deadline."""
-    return [waiter for waiter in waiters if waiter.deadline <= now and waiter.callback is not None]
+def find_expired(requests: Iterable[RequestT], now: int) -> list[RequestT]:
+    """Return the requests that are still waiting past their deadline."""
+    return [request for request in requests if request.deadline <= now and request.callback]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore._generated import etcd_pb2 as pb
-from kvstore.engine.etcd.change_feed import Feed, Scope
+from kvstore.engine.etcd.change_feed import ChangeFeed, Scope
 from kvstore.engine.etcd.hot_keys import EtcdHotKeys
 from kvstore.engine.etcd.key_space import KeySpace
 from tests.kvstore.engine.etcd.fake_client import response
@@ -32,7 +32,9 @@ def test_hints_never_change_a_result(seed: int) -> None:
         states.append(states[-1] | {key: KeySpace("/kv/").item(pair) if value else None})
     segment: Any = SimulatedSegment(rng.randrange)
     watches: Any = SimpleNamespace(client=None)
-    feed = watches.feed = Feed(watches.client, Scope(b"/kv/", b"/kv0", prev_kv=False), first=1)
+    feed = watches.feed = ChangeFeed(
+        watches.client, Scope(b"/kv/", b"/kv0", prev_kv=False), first=1
+    )
     hot_keys, reader, hits = EtcdHotKeys(segment, watches, "/kv/"), segment.reader(lambda: 1), 0
     hot_keys.apply([])
     while batch := events[feed.revision :][: rng.randint(1, 6)]:

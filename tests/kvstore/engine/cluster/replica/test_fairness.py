@@ -20,7 +20,7 @@ from kvstore.engine.cluster.node.large_reads import (
 from kvstore.engine.cluster.replica.reads import ReadCoordinator
 from kvstore.engine.errors import NodeError
 from kvstore.engine.interface import future_callback
-from kvstore.mvcc.versioned_store import Store
+from kvstore.mvcc.versioned_store import VersionedStore
 from tests.kvstore import changes
 from tests.kvstore.changes import EVERYTHING, as_command, range_op, single
 from tests.kvstore.cluster import eventually
@@ -38,8 +38,8 @@ KEYS_PER_ITERATION = 10
 """Number of keys that all ranges together may read in one turn of the event loop."""
 
 
-def store_of(keys: int) -> Store:
-    store = Store()
+def store_of(keys: int) -> VersionedStore:
+    store = VersionedStore()
     for number in range(keys):
         store.apply(put(b"%04d" % number))
     return store
