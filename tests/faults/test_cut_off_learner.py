@@ -12,7 +12,7 @@ import pytest
 
 import kvstore
 from tests.faults.network import CLIENT_HOST, Network, RemoteKvd, address, thread_on
-from tests.kvstore.api.etcd.nodes import encode
+from tests.kvstore.api.etcd_compat.nodes import encode
 from tests.kvstore.cluster import eventually, within
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]

@@ -27,7 +27,7 @@ from tests.faults.network import (
     address,
     thread_on,
 )
-from tests.kvstore.api.etcd.nodes import decode, encode
+from tests.kvstore.api.etcd_compat.nodes import decode, encode
 from tests.kvstore.cluster import eventually, kvctl, within
 from tests.support.environment.network_namespaces import command
 

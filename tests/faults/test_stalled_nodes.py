@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 import pytest
 
 import kvstore
-from tests.kvstore.api.etcd.nodes import ApiCluster, encode
+from tests.kvstore.api.etcd_compat.nodes import ApiCluster, encode
 from tests.kvstore.cluster import eventually, fetch, within
 from tests.kvstore.failing_disk_node import HANGS, NO_BYTES, disk_fault, use_failing_disks
 

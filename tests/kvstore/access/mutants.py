@@ -19,7 +19,7 @@ def _check_first_key(allows_all: Any, rights: Any, keys: Any) -> Any:
     return allows_all(rights, keys[:1])
 
 
-@replaces("kvstore.api.etcd.transactions._authorize")
+@replaces("kvstore.api.etcd_compat.transactions._authorize")
 async def _check_nothing(*_: Any) -> None:
     return
 

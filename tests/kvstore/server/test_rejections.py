@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from kvstore._generated import kv
-from tests.kvstore.api.etcd.nodes import ApiCluster
+from tests.kvstore.api.etcd_compat.nodes import ApiCluster
 from tests.kvstore.changes import prefix, put_op, range_op, txn_op
 from tests.kvstore.cluster import Cluster, Kvd, within
 from tests.kvstore.garbage_counting_node import FULL, LARGE_BYTES, PREFIX

@@ -27,7 +27,7 @@ _LONGEST = (
     "tests/properties/",
     "tests/faults/",
     "tests/docs/",
-    "tests/kvstore/api/etcd/",
+    "tests/kvstore/api/etcd_compat/",
     "tests/kvstore/client/drivers/test_interruptions.py",
     "tests/kvstore/server/",
     "tests/kvstore/local_cluster/",

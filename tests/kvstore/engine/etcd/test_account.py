@@ -18,7 +18,7 @@ from kvstore.engine.etcd import EtcdOptions
 from kvstore.engine.etcd.client import EtcdClient
 from kvstore.engine.etcd.engine import EtcdEngine
 from kvstore.engine.etcd.health import EtcdMonitor
-from tests.kvstore.api.etcd.against_etcd.stores import NO_ETCD, find_etcd
+from tests.kvstore.api.etcd_compat.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import kvctl, within
 from tests.kvstore.engine.etcd.cluster import PAGE, EtcdCluster, EtcdKvd, program

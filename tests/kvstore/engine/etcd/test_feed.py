@@ -16,7 +16,7 @@ from kvstore import errors
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.engine.etcd.client import TXN, EtcdClient
-from tests.kvstore.api.etcd.against_etcd.stores import NO_ETCD, find_etcd
+from tests.kvstore.api.etcd_compat.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.cluster import run_in_threads, within
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.kvstore.engine.etcd.fake_client import soon
