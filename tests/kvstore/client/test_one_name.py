@@ -84,7 +84,7 @@ def test_each_failed_node_is_tried_once(
     cluster: Cluster, port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # However slow this machine is, a retry follows soon enough for the connection's fast path.
-    monkeypatch.setattr("rpcgen_py.runtime.transport.client.blocking.stream._CHECK_AFTER", 60)
+    monkeypatch.setattr("rpcgen_py.runtime.transport.client.blocking.link.CHECK_AFTER", 60)
     for node in cluster.nodes:
         node.faults.extend(["failed"] * 2)
     with connect(f"{NAME}:{port}", timeout=30) as store, pytest.raises(NodeFailedError):
@@ -132,7 +132,7 @@ async def test_late_failure_does_not_move_client_again(cluster: Cluster, port: i
 
 def test_snapshot_stays_with_node_that_began_it(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     # However short the pause before a retry is, the call must not take the old connection.
-    monkeypatch.setattr("rpcgen_py.runtime.transport.client.blocking.stream._CHECK_AFTER", 60.0)
+    monkeypatch.setattr("rpcgen_py.runtime.transport.client.blocking.link.CHECK_AFTER", 60.0)
 
     class Source(GeneratedServer):
         """A node that sends these chunks, and is unavailable in place of each None."""

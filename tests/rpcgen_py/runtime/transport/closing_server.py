@@ -43,8 +43,9 @@ def main(path: str | None = None) -> None:
     threading.Thread(target=print_count_at_end, args=(replies,)).start()
     while True:
         with listener.accept()[0] as sock:
-            if reply_to_call(sock):
-                replies.append(None)
+            if sock.recv(1, socket.MSG_PEEK):
+                replies.append(None)  # first, as the client may finish as soon as it has the reply
+                reply_to_call(sock)
 
 
 if __name__ == "__main__":
