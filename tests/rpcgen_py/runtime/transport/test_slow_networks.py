@@ -18,7 +18,7 @@ import pytest
 from rpcgen_py.runtime.errors import ReplyTimeout
 from rpcgen_py.runtime.transport.client.aio import protocol as aio_protocol
 from rpcgen_py.runtime.transport.client.blocking import link as blocking_link
-from rpcgen_py.runtime.transport.client.links import Keepalive
+from rpcgen_py.runtime.transport.client.keepalive import Keepalive
 from rpcgen_py.runtime.transport.server.aio import stream as asyncio_server_stream
 from rpcgen_py.runtime.transport.server.aio.stream import ServerStream
 from rpcgen_py.runtime.transport.server.blocking.stream import ThreadedServerStream

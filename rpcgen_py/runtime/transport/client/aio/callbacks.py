@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from rpcgen_py.runtime.protocol.server_core import Call, Handler, ServerCore
-    from rpcgen_py.runtime.transport.client.links import Links
+    from rpcgen_py.runtime.transport.client.link_set import Links
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.wire.address import Transport
 

@@ -15,7 +15,7 @@ from rpcgen_py.runtime.transport.client.blocking import link
 from rpcgen_py.runtime.transport.client.blocking.stream import MAX_RETIRED_LINKS
 from rpcgen_py.runtime.transport.client.connect import connect as connect_blocking
 from rpcgen_py.runtime.transport.client.connect import connect_async
-from rpcgen_py.runtime.transport.client.links import Keepalive
+from rpcgen_py.runtime.transport.client.keepalive import Keepalive
 from tests.rpcgen_py.runtime.transport.harness import (
     LOOPS,
     STEP_TIMEOUT,
