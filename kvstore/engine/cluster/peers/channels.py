@@ -1,7 +1,6 @@
-"""The link to another member.
+"""The two channels to another member: one for Raft messages, and one for everything else.
 
-A link has two channels: one for Raft messages, and one for everything else. A channel reconnects
-whenever its connection is lost.
+As in gRPC, a channel lasts, and opens a new `PeerConnection` whenever it loses one.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ class ChannelContext(NamedTuple):
     clock: Callable[[], int]
 
 
-class MemberLink:
+class MemberChannels:
     """The two channels to a member: for Raft messages, and for everything else."""
 
     def __init__(self, context: ChannelContext, node_id: int) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from rpcgen_py.runtime.protocol.server_core import Call, Handler, ServerCore
-    from rpcgen_py.runtime.transport.client.link_set import Links
+    from rpcgen_py.runtime.transport.client.link_set import LinkSet
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.wire.address import Transport
 
@@ -41,7 +41,7 @@ class Subscription:
     """
 
     def __init__(
-        self, settings: ClientSettings, links: Links[Any], reconnect: Callable[[], None]
+        self, settings: ClientSettings, links: LinkSet[Any], reconnect: Callable[[], None]
     ) -> None:
         self.programs: ServerCore | None = None
         self.connected_at = math.inf  # when `on_connect` last succeeded
