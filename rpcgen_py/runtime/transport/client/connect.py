@@ -260,4 +260,4 @@ def preload_client(*, is_async: bool, tls: bool, auth: bool) -> None:
     if auth:
         import_module("rpcgen_py.runtime.protocol.hooks")
         side = "aio" if is_async else "blocking"
-        import_module(f"rpcgen_py.runtime.transport.client.connect.{side}.wrapped")
+        import_module(f"rpcgen_py.runtime.transport.client.{side}.wrapped")
