@@ -6,6 +6,7 @@ For libraries:
 
 - `guards`: checks that refuse certain mistakes, such as `strict="false"`
 - `lazy_names`: public names that are imported on first use
+- `closeable`: a base class for objects that a `with` block closes
 - `pickling`: exceptions that can cross processes
 - `forks`: detection of forks, even of those that a server makes in C
 - `threads`: daemon threads, and waits that signals cannot break
