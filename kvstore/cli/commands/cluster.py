@@ -223,15 +223,11 @@ def _state_as_json(state: NodeState) -> dict[str, Any]:
     return fields | {"error": state.error}
 
 
-def run_cluster_stop(options: argparse.Namespace) -> ExitCode:
+def run_cluster_stop(options: argparse.Namespace) -> None:
     """Stop the named nodes, or all of them."""
     from kvstore.local_cluster import cluster
 
-    try:
-        cluster.stop(_directory(options), print_message, options.node)
-    except ClusterMismatchError as error:
-        return print_failure(error, ExitCode.USAGE)
-    return ExitCode.SUCCESS
+    cluster.stop(_directory(options), print_message, options.node)
 
 
 def run_cluster_wipe(options: argparse.Namespace) -> ExitCode:
@@ -279,14 +275,10 @@ def _may_be_other_cluster(options: argparse.Namespace, directory: ClusterDirecto
     return is_taken or not (own_nodes or options.has_default_server)
 
 
-def run_cluster_logs(options: argparse.Namespace) -> ExitCode:
+def run_cluster_logs(options: argparse.Namespace) -> None:
     """Print the end of the nodes' logs and, with `--follow`, new lines."""
-    try:
-        selected = select_nodes(_directory(options).nodes(), options.node)
-    except ClusterMismatchError as error:
-        return print_failure(error, ExitCode.USAGE)
     offsets = {}
-    for node in selected:
+    for node in select_nodes(_directory(options).nodes(), options.node):
         text, offsets[node] = node.read_log(-TAIL_BYTES)
         lines = text.splitlines()
         _print_lines(node, lines[max(0, len(lines) - options.lines) :])
@@ -298,7 +290,6 @@ def run_cluster_logs(options: argparse.Namespace) -> ExitCode:
             *lines, unfinished_line = text.split(b"\n")
             _print_lines(node, lines)
             offsets[node] = size - len(unfinished_line)
-    return ExitCode.SUCCESS
 
 
 TAIL_BYTES = 1 << 20
