@@ -79,21 +79,17 @@ class TypesGenerator:
 
     def _write_ready(self, pending: list[ir.Typedef]) -> list[ir.Typedef]:
         """Write the typedefs whose targets have been written, and return the rest."""
-        while ready := [typedef for typedef in pending if self._is_defined(typedef.type)]:
+        while ready := [typedef for typedef in pending if self._has_defined_target(typedef)]:
             typedef = ready[0]
             self._write_typedef(typedef, quoted=self._context.is_in_import_cycle(typedef.type))
             self._defined.add(typedef.name)
             pending = [other for other in pending if other is not typedef]
         return pending
 
-    def _is_defined(self, type_: ir.Type) -> bool:
-        match type_:
-            case ir.FixedArray() | ir.Array() | ir.Optional():
-                return self._is_defined(type_.element)
-            case ir.Ref(module=module, name=name) if module == self._context.module.name:
-                return name in self._defined
-            case _:
-                return True
+    def _has_defined_target(self, typedef: ir.Typedef) -> bool:
+        module = self._context.module.name
+        targets = ir.named_types(typedef)
+        return all(ref.module != module or ref.name in self._defined for ref in targets)
 
     # ------------------------------------------------------------------ definitions
 

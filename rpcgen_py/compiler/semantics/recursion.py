@@ -145,14 +145,12 @@ def report_infinite(graph: Graph, positions: _Positions, report: Report) -> None
 def _is_finite(definition: ir.Definition, finite: set[_Key]) -> bool:
     """Return whether a type has a finite value, given that the types in `finite` do."""
     match definition:
-        case ir.Struct(fields=fields):
-            return all(_is_finite_type(field.type, finite) for field in fields)
+        case ir.Struct() | ir.Typedef():
+            return all(_is_finite_type(type_, finite) for type_ in ir.types_in(definition))
         case ir.Union(all_arms=arms):
             return not arms or any(
                 arm.field is None or _is_finite_type(arm.field.type, finite) for arm in arms
             )
-        case ir.Typedef(type=type_):
-            return _is_finite_type(type_, finite)
         case _:
             return True
 
