@@ -8,7 +8,7 @@ from typing import Self
 class Closeable:
     """A context manager that yields itself, and calls `close` at the end of the block."""
 
-    def close(self) -> None:
+    def close(self) -> object:
         """Release the object's resources. Subclasses implement this."""
         raise NotImplementedError
 
