@@ -259,5 +259,6 @@ def preload_client(*, is_async: bool, tls: bool, auth: bool) -> None:
         import_module("rpcgen_py.runtime.transport.sockets.blocking.tls")
     if auth:
         import_module("rpcgen_py.runtime.protocol.hooks")
+        import_module("rpcgen_py.runtime.transport.client.login")
         side = "aio" if is_async else "blocking"
         import_module(f"rpcgen_py.runtime.transport.client.{side}.wrapped")

@@ -178,6 +178,33 @@ def test_connection_loss_is_handled_after_python_upgrade() -> None:
     run(WITHOUT_STANDARD_LIBRARY)
 
 
+AFTER_PRELOAD = """
+import asyncio, sys
+from rpcgen_py import connect, connect_async
+from rpcgen_py.lowlevel import preload_client
+
+class Login:
+    def session(self):
+        return None
+
+async def main():
+    async with connect_async(sys.argv[1], auth=Login()):
+        pass
+
+is_async = sys.argv[2] == "asyncio"
+preload_client(is_async=is_async, tls=False, auth=True)
+before = set(sys.modules)
+asyncio.run(main()) if is_async else connect(sys.argv[1], auth=Login()).close()
+print([name for name in set(sys.modules) - before if name.startswith(("rpcgen_py", "_sunrpc"))])
+"""
+
+
+@pytest.mark.parametrize("library", ["blocking", "asyncio"])
+def test_preloaded_client_with_a_login_imports_nothing(library: str) -> None:
+    with serving() as (_, _, address):
+        assert run(AFTER_PRELOAD, address, library).strip() == "[]"
+
+
 FORK_FUNCTIONS = """
 import asyncio, os, sys, threading
 import rpcgen_py

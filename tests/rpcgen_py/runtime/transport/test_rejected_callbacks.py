@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 import ipc_suite
 from rpcgen_py import ChannelConnection, ChannelServer, Context, Hook, TlsOptions, connect
 from rpcgen_py.errors import ConnectionLostError, ProgramUnavailableError
+from rpcgen_py.runtime.transport.client.blocking.link import CHECK_AFTER
 from rpcgen_py.runtime.transport.connection import Connection
 from rpcgen_py.testing import connect_to
 from sunrpc_calc._generated.calc import CALC_V2Client, operands
@@ -140,6 +142,14 @@ def test_callback_is_rejected_during_next_call() -> None:
             assert invoke(client, ECHO, b"x") == b"x"
         finally:
             serving.result(STEP_TIMEOUT)
+
+
+def test_submit_sends_rejections() -> None:
+    with socket_pair() as (client, server):
+        server.sendall(request(ECHO, xid=7))
+        time.sleep(2 * CHECK_AFTER)  # so that the client reads before it sends
+        client.submit(ECHO, b"x")
+        assert rejection(7) in [receive_call(server), receive_call(server)]
 
 
 @pytest.mark.parametrize("how", CALLS)

@@ -29,12 +29,14 @@ from rpcgen_py.runtime.errors import (
     ReplyTooLargeError,
     RpcError,
 )
+from rpcgen_py.runtime.transport.client.blocking import link
 from rpcgen_py.runtime.wire.address import parse_address
 from tests.rpcgen_py.conftest import CompileText
 from tests.rpcgen_py.runtime.transport import closing_server
 from tests.rpcgen_py.runtime.transport.closing_server import reply_to_call
 from tests.rpcgen_py.runtime.transport.harness import (
     LOOPS,
+    STEP_TIMEOUT,
     Connecting,
     Serving,
     fake_server,
@@ -513,6 +515,17 @@ def test_lost_call_is_not_retried(connect: Connecting, reply_count: int) -> None
         with pytest.raises(ConnectionLostError):
             invoke(client, ECHO, b"once")
     assert len(executed) == 1
+
+
+def test_lost_blocking_call_has_the_reset_as_its_cause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link, "CHECK_AFTER", STEP_TIMEOUT)  # the fast path, on any machine
+    with (
+        resetting_server(0) as (address, _),
+        connect(address) as client,
+        pytest.raises(ConnectionLostError) as caught,
+    ):
+        invoke(client, ECHO, b"once")
+    assert isinstance(caught.value.__cause__, ConnectionResetError)
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import time
 from collections.abc import Iterator
@@ -10,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
+import rpcgen_py
 from rpcgen_py import AUTH_NONE, AUTH_SYS, Hook, broadcast
-from rpcgen_py.errors import XdrError
+from rpcgen_py.errors import RpcError, XdrError
 from rpcgen_py.runtime.auth.flavor import AuthSys
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentError, ReplyTimeout
 from rpcgen_py.runtime.wire.address import parse_address
@@ -373,3 +375,22 @@ def test_max_datagram_allows_larger_calls(connect: Connecting) -> None:
             invoke(client, ECHO, large)
         with connect(address, max_datagram=32_768) as client:
             assert invoke(client, ECHO, large) == large
+
+
+def test_udp_call_is_not_reported_as_unsent_if_the_route_goes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def have_no_route(*_: object) -> None:
+        raise OSError(errno.ENETUNREACH, "Network is unreachable")
+
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 0))
+        address = f"udp://127.0.0.1:{server.getsockname()[1]}"
+        with rpcgen_py.connect(address, retransmit_after=0.01) as client:
+            future = client.submit(ECHO, b"x")
+            assert server.recv(100)
+            for method in ("sendto", "connect"):
+                monkeypatch.setattr(socket.socket, method, have_no_route)
+            with pytest.raises(RpcError) as caught:
+                future.result(0.2)
+    assert caught.value.executed == "unknown"
