@@ -18,12 +18,7 @@ from ipc_suite.base.lock_context import AsyncBlocks, FairLockContext, calling_fr
 from ipc_suite.base.named_object import NamedObject, display_name
 from ipc_suite.base.pickling import PickledByName
 from ipc_suite.errors import IpcTimeout
-from ipc_suite.locks.mutex import (
-    LOCK_SIZE,
-    RobustLock,
-    acquire_timeout,
-    held_locks,
-)
+from ipc_suite.locks.mutex import LOCK_SIZE, RobustLock, acquire_timeout, held_locks
 from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
 
 if TYPE_CHECKING:

@@ -22,12 +22,7 @@ from _sunrpc_stdlib.forks import notice_fork
 from ipc_suite.base import futex
 from ipc_suite.base.timeouts import normalize_timeout
 from ipc_suite.errors import ClosedError, IpcTimeout
-from ipc_suite.locks.mutex import (
-    LOCK_SIZE,
-    POLL_INTERVAL,
-    RobustLock,
-    this_process,
-)
+from ipc_suite.locks.mutex import LOCK_SIZE, POLL_INTERVAL, RobustLock, this_process
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator

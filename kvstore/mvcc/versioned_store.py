@@ -27,14 +27,7 @@ from kvstore.mvcc.command_results import (
 )
 from kvstore.mvcc.compares import check_compare, holds_for
 from kvstore.mvcc.garbage_collector import GarbageCollector
-from kvstore.mvcc.keyspace import (
-    CLUSTER,
-    POLICY,
-    Keyspace,
-    bounds,
-    covers,
-    newest_of,
-)
+from kvstore.mvcc.keyspace import CLUSTER, POLICY, Keyspace, bounds, covers, newest_of
 from kvstore.mvcc.leases import Leases, unknown_lease_error
 from kvstore.mvcc.log_commands import KeyChange, leases_of
 from kvstore.mvcc.ranges import (

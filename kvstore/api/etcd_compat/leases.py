@@ -8,13 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
-from kvstore.api.etcd_compat.translation import (
-    ApiError,
-    GrpcCode,
-    error_for_code,
-    header,
-    lease_id,
-)
+from kvstore.api.etcd_compat.translation import ApiError, GrpcCode, error_for_code, header, lease_id
 from kvstore.item import LEASE_OF_KEYS, to_int64
 from kvstore.service import procedures
 from kvstore.service.in_process_calls import HEADER

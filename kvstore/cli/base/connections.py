@@ -208,11 +208,7 @@ def open_admin_as_user(options: argparse.Namespace, server: str | None = None) -
 def _read_cluster_key(options: argparse.Namespace) -> bytes:
     from pathlib import Path
 
-    from kvstore.cluster_key import (
-        ClusterKeyError,
-        default_key_file,
-        read_key,
-    )
+    from kvstore.cluster_key import ClusterKeyError, default_key_file, read_key
 
     path = Path(options.cluster_key_file) if options.cluster_key_file else default_key_file()
     if path is None:

@@ -10,12 +10,7 @@ from _sunrpc_stdlib.cmdline import add_option
 from kvstore.addresses import is_loopback
 from kvstore.cli.base.arguments import number, positive
 from kvstore.cli.base.connections import open_admin
-from kvstore.cli.base.output import (
-    print_result,
-    write_columns,
-    write_json,
-    write_line,
-)
+from kvstore.cli.base.output import print_result, write_columns, write_json, write_line
 from kvstore.cli.commands.nodes import member_as_json
 from rpcgen_py.security_arguments import client_tls
 
