@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from msgspec import structs
 
+import rpcgen_py
 from kvstore._generated import kv
 from kvstore.config import EngineConfig
 from kvstore.service import procedures
 from kvstore.service.requests import RequestTracker
 from rpcgen_py.runtime.errors import GarbageArgumentsError
-from rpcgen_py.runtime.transport.client.connect import connect as rpc
 from tests.kvstore.changes import (
     compare,
     delete_op,
@@ -25,11 +25,7 @@ from tests.kvstore.changes import (
     txn_op,
 )
 from tests.kvstore.cluster import Kvd
-from tests.kvstore.limits.crowd import (
-    PATIENT,
-    Connect,
-    LimitedNode,
-)
+from tests.kvstore.limits.crowd import PATIENT, Connect, LimitedNode
 from tests.kvstore.limits.page import documented
 from tests.kvstore.service.calls import PROCEDURES, arguments, header
 
@@ -56,7 +52,7 @@ def test_longer_transaction_is_rejected(kvd: Kvd, part: str) -> None:
     packed, size = pack(limit), len(pack(1)) - len(pack(0))
     head, _, rest = packed.partition(limit.to_bytes(4))
     longer = head + (limit + 1).to_bytes(4) + rest[:size] + rest
-    with rpc.connect(f"tcp://{kvd.server}") as connection:
+    with rpcgen_py.connect(f"tcp://{kvd.server}") as connection:
         assert connection.call(PROCEDURES["KV_TXN"], packed, 60.0).result.code == kv.KV_OK
         with pytest.raises(GarbageArgumentsError):
             connection.call(PROCEDURES["KV_TXN"], longer, 60.0)
