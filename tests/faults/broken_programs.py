@@ -69,7 +69,7 @@ def hang_disk_after_removal(change_members: Any, self: Any, entry: Any) -> None:
     """On the leader, let no write end once a member is removed. This is a fault, not a bug."""
     member_count = len(self.state_machine.members)
     change_members(self, entry)
-    if self.is_leader and len(self.state_machine.members) < member_count:
+    if self.raft.is_leader and len(self.state_machine.members) < member_count:
         self._interfaces.log.write = lambda _: threading.Event().wait()
 
 
