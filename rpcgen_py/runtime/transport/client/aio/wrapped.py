@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.protocol.wrapped_core import CallProcedure
 
 P = ParamSpec("P")
-
 R = TypeVar("R")
 
 
