@@ -1,4 +1,4 @@
-"""What a core gives to its driver: work to do, and copies of its state."""
+"""The results of a core: work for its driver, and copies of its state."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class ReadPermit(msgspec.Struct, frozen=True):
 
 
 class Output(msgspec.Struct, frozen=True):
-    """What has happened since the previous output, and the work that follows from it."""
+    """The changes since the previous output, and the work that follows from them."""
 
     has_new_commit: bool
     has_new_role: bool

@@ -1,4 +1,4 @@
-"""What a driver can reach through `Raft`.
+"""The public attributes of `Raft`, through which a driver must not be able to change its state.
 
 Ruff's SLF001 keeps the product away from its private attributes, and `.importlinter` from the
 modules behind them.

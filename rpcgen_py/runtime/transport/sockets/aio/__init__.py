@@ -1,1 +1,1 @@
-"""What the transports and protocols of asyncio need in addition."""
+"""Sockets in asyncio: connecting, shared receive buffers, and TLS."""

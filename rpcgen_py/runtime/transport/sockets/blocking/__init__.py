@@ -1,1 +1,1 @@
-"""What blocking sockets need in addition."""
+"""TLS over blocking sockets."""
