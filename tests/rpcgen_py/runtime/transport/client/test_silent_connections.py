@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import socket
+import threading
 import time
 from contextlib import suppress
 
@@ -65,6 +66,33 @@ def test_connection_is_kept_while_server_replies() -> None:
             late.result(0.01)
         assert invoke(client, ECHO, b"x") == b"x"
         assert len({context.peer for context in service.contexts}) == 1
+
+
+@pytest.mark.timed
+def test_silence_counts_from_the_end_of_the_wait_for_a_turn(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The connection dies after a reply that arrived while the next call waited for its turn."""
+    monkeypatch.setattr(link, "CHECK_AFTER", STEP_TIMEOUT)  # the fast path, on any machine
+    connections, is_called = itertools.count(), threading.Event()
+
+    def serve(sock: socket.socket) -> None:
+        is_first = next(connections) == 0
+        reply = echo_of(receive_call(sock))
+        is_called.set()
+        for part in (reply[:8], reply[8:]):  # a reply in parts has its time of arrival recorded
+            time.sleep(SHORT_TIMEOUT / 2)
+            sock.sendall(part)
+        while is_first:
+            receive_call(sock)
+
+    with fake_server(serve) as address, connect_blocking(address, timeout=STEP_TIMEOUT) as client:
+        first = in_thread(lambda: invoke(client, ECHO, b"first"))
+        assert is_called.wait(STEP_TIMEOUT)
+        with pytest.raises(ReplyTimeout):
+            invoke(client, ECHO, b"second", 5 * SHORT_TIMEOUT)
+        assert first.result() == b"first"
+        assert invoke(client, ECHO, b"third") == b"third"
 
 
 @pytest.mark.parametrize("loop", LOOPS)
