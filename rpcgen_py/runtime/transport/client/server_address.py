@@ -70,20 +70,26 @@ class ServerAddress:
         self._waiter = waiter
         self._lookup_advice = ""  # why the port is closed, if rpcbind's latest reply has shown that
 
-    async def ask_rpcbind(self, deadline: float) -> None:
-        """Update `current`, if it came from rpcbind and rpcbind replies."""
+    async def ask_rpcbind(self, deadline: float) -> bool:
+        """Update `current`, if it came from rpcbind and rpcbind replies. Return True if it changes.
+
+        Of several tasks that ask at once, only the first to get the new address gets True. The
+        others must not retire the link that it has opened since.
+        """
         locate, deadline = self._locate_again, halfway_to(deadline)
         if locate is None or (seconds := deadline - monotonic()) <= 0:
-            return
-        self._lookup_advice = ""
+            return False
+        self._lookup_advice, has_moved = "", False
         try:
             text = await self._waiter.run_in_thread(partial(locate, timeout=seconds), deadline)
         except (RpcError, TimeoutError) as error:
             if isinstance(error, RpcError) and isinstance(error.__cause__, ConnectionRefusedError):
                 self._lookup_advice = error.advice
         else:
-            self.current = self._core.server = parse_address(text)
+            has_moved = (address := parse_address(text)) != self.current
+            self.current = self._core.server = address
         self._core.check_open()
+        return has_moved
 
     def add_advice(self, error: RpcError) -> None:
         """Explain the error if the server's host has refused the connection or the datagram."""
@@ -94,9 +100,8 @@ class ServerAddress:
 
     async def follow(self, deadline: float) -> bool:
         """Look for the server, and return whether the next call needs a new link to reach it."""
-        self._core.may_have_moved, old_address = False, self.current
-        await self.ask_rpcbind(deadline)
-        return self.current != old_address or self._sockets.rotation is not None
+        self._core.may_have_moved = False
+        return await self.ask_rpcbind(deadline) or self._sockets.rotation is not None
 
     # ------------------------------------------------------------------ UDP
 

@@ -16,9 +16,10 @@ from typing import Any
 import pytest
 
 from rpcgen_py import Hook, Server, connect, connect_async
-from rpcgen_py.errors import ConnectError, RpcError
+from rpcgen_py.errors import ConnectError, ProgramUnavailableError, RpcError
 from rpcgen_py.runtime.transport.client.aio import callbacks
 from rpcgen_py.runtime.transport.client.dialer import Backoff
+from rpcgen_py.runtime.wire.address import FoundAddress
 from sunrpc_calc._generated.calc import CALC_V2, CALC_V1AsyncServer, operands
 from tests.rpcgen_py.runtime.transport.callbacks import publishing
 from tests.rpcgen_py.runtime.transport.harness import (
@@ -27,9 +28,12 @@ from tests.rpcgen_py.runtime.transport.harness import (
     background,
     connecting,
     fake_server,
+    hosting,
     receive_call,
+    serving,
     wait_until,
 )
+from tests.rpcgen_py.runtime.transport.service import ECHO
 from tests.rpcgen_py.runtime.wire.messages import SUCCESS, accepted, record
 from tests.support.environment.ports import free_ports
 
@@ -290,6 +294,37 @@ async def test_on_connect_continues_after_close(address: str, hooks: tuple[Hook,
 def test_on_connect_is_rejected_for_udp() -> None:
     with pytest.raises(ValueError, match="on_connect needs TCP"):
         connect("udp://127.0.0.1:1", on_connect=print)
+
+
+async def test_late_lookup_keeps_the_link_to_a_server_that_has_moved() -> None:
+    """Two tasks ask rpcbind. The second gets its reply while `on_connect` runs for the first."""
+    lookups: SimpleQueue[threading.Event] = SimpleQueue()
+    unanswered: list[threading.Event] = []
+    tasks, packed = [], ECHO.pack_args(b"x")
+
+    def locate(timeout: float) -> str:
+        lookups.put(is_answered := threading.Event())
+        is_answered.wait(timeout)
+        return new_address
+
+    async def log_in(connection: Any) -> None:
+        if unanswered:
+            unanswered.pop().set()
+            await asyncio.sleep(0.1)  # for the second task to go on
+            await connection.call(ECHO, packed)
+
+    with hosting(Subscriber(SimpleQueue()), kind="asyncio") as old, serving() as new:
+        _, service, new_address = new
+        found = FoundAddress(old, "127.0.0.1", locate)
+        async with connect_async(found, on_connect=log_in, timeout=STEP_TIMEOUT) as client:
+            for _ in range(2):
+                with pytest.raises(ProgramUnavailableError):
+                    await client.call(ECHO, packed)
+                tasks.append(asyncio.create_task(client.call(ECHO, packed)))
+                unanswered.append(await asyncio.to_thread(lookups.get, timeout=STEP_TIMEOUT))
+            unanswered.pop(0).set()
+            assert await asyncio.gather(*tasks) == [b"x", b"x"]
+    assert len({context.peer for context in service.contexts}) == 1
 
 
 CALL_IN_FORKED_CHILD = """
