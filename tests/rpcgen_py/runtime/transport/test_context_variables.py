@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from contextvars import ContextVar
 from typing import Any
 
@@ -131,3 +133,19 @@ async def test_call_without_network_sees_only_own_variables() -> None:
         await client.send(ECHO, b"")
         for _ in range(2):
             assert await client.call(ECHO, ECHO.pack_args(b"")) == b"policy handler"
+
+
+IMPORT_HOOKS_IN_A_REQUEST = """
+import contextvars, weakref
+
+def handle():
+    contextvars.ContextVar("request").set(request := set())
+    from rpcgen_py import Hook
+    return weakref.ref(request)
+
+assert contextvars.Context().run(handle)() is None
+"""
+
+
+def test_first_use_of_hooks_keeps_no_variables() -> None:
+    subprocess.run([sys.executable, "-c", IMPORT_HOOKS_IN_A_REQUEST], check=True)
