@@ -33,7 +33,7 @@ from tests.rpcgen_py.runtime.transport.service import ECHO, Service, echo_of, re
 from tests.rpcgen_py.runtime.wire.messages import PROG_UNAVAIL, accepted
 from tests.support.environment.certificates import authority
 
-MAX_UNSENT_REJECTIONS = 1024
+MAX_UNSENT_REJECTIONS = 2048
 BUFFER_SIZE = 4096
 
 CALLS: dict[str, Callable[[Connection, bytes], bytes]] = {
@@ -174,8 +174,9 @@ def test_rejections_that_overflow_the_buffer_are_sent_during_the_call(how: str) 
     with socket_pair() as (client, server):
         result = in_thread(lambda: CALLS[how](client, b"x"))
         message = receive_call(server)
-        server.sendall(requests(ECHO, 1000))
-        for xid in range(1, 1001):
+        count = 65536 // len(request(ECHO))  # as many as the client gets with one read
+        server.sendall(requests(ECHO, count))
+        for xid in range(1, count + 1):
             assert receive_call(server) == rejection(xid)
         server.sendall(echo_of(message))
         assert result.result(STEP_TIMEOUT) == b"x"
