@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import socket
 import subprocess
 import sys
+import weakref
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import rpcgen_py
+from rpcgen_py.errors import ConnectionLostError
+from rpcgen_py.runtime.transport.client.blocking import link
 from rpcgen_py.runtime.transport.sockets.waiting import result_of
 from tests.rpcgen_py.runtime.transport.harness import (
     LOOPS,
+    fake_server,
     invoke,
     listen_address,
+    receive_call,
     run,
     serving,
     wait_until,
@@ -39,6 +45,29 @@ def test_unclosed_blocking_client_is_closed(transport: str, tmp_path: Path) -> N
         pytest.warns(ResourceWarning, match=UNCLOSED.format(address)),
     ):
         use(server, address)
+
+
+@pytest.mark.parametrize("check_after", [-1, 60], ids=["general path", "fast path"])
+def test_failed_call_does_not_keep_blocking_client_alive(
+    check_after: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def hang_up(sock: socket.socket) -> None:
+        receive_call(sock)
+        sock.shutdown(socket.SHUT_WR)
+
+    def use(address: str) -> weakref.ref[Any]:
+        connection = rpcgen_py.connect(address)
+        with pytest.raises(ConnectionLostError):
+            invoke(connection, ECHO, b"x")
+        return weakref.ref(connection)
+
+    monkeypatch.setattr(link, "CHECK_AFTER", check_after)
+    with fake_server(hang_up) as address:
+        gc.disable()
+        try:
+            assert use(address)() is None
+        finally:
+            gc.enable()
 
 
 @pytest.mark.parametrize("transport", ["tcp", "udp", "unix"])
