@@ -113,7 +113,7 @@ def test_repeated_transfer_takes_no_longer() -> None:
 @pytest.mark.parametrize("successor", [1, 3, 4, 9])
 def test_only_another_voter_stays_the_successor(successor: int) -> None:
     core = leader_of(1, 2, 3, conf_state=members(1, 2, 3, learners=(4,)))
-    core.propose_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 3))
+    core.propose_conf_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 3))
     core.transfer_leadership(successor)
     if successor == 3:
         core.set_members(2, members(1, 2))

@@ -37,9 +37,9 @@ def test_change_waits_for_the_first_entry_and_for_the_previous_change() -> None:
         tell(core, raft.append_accepted, index=index)
         settle(core)
         with pytest.raises(ProposalDroppedError):
-            core.propose_change(ADD_4)
+            core.propose_conf_change(ADD_4)
         core.applied(index)
-        core.propose_change(ADD_4)
+        core.propose_conf_change(ADD_4)
 
 
 @pytest.mark.parametrize(
@@ -48,8 +48,8 @@ def test_change_waits_for_the_first_entry_and_for_the_previous_change() -> None:
 def test_invalid_change_is_dropped(kind: int, node: int) -> None:
     core = leader_of(1)
     with pytest.raises(ProposalDroppedError):
-        core.propose_change(member_change(kind, node))
-    core.propose_change(ADD_4)
+        core.propose_conf_change(member_change(kind, node))
+    core.propose_conf_change(ADD_4)
     assert core.last_index == 2
 
 
@@ -79,7 +79,7 @@ def test_learner_votes_but_does_not_campaign() -> None:
 
 def test_removed_leader_announces_the_commit_and_steps_down() -> None:
     core = leader_of(1, 2)
-    core.propose_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 1))
+    core.propose_conf_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 1))
     tell(core, raft.append_accepted, index=2)
     assert sent(core, raft.commit_notice)[-1].commit == 2
     core.propose([b"a"])
@@ -112,7 +112,7 @@ def test_other_encoding_of_one_change_is_read(count: int, expected: object) -> N
 def test_snapshot_is_prepared_before_a_new_member_starts() -> None:
     core = leader_of(1)
     core.compact(1)
-    core.propose_change(ADD_4)
+    core.propose_conf_change(ADD_4)
     settle(core)
     core.set_members(2, members(1, 4))
     assert core.status().wants_snapshot
@@ -121,7 +121,7 @@ def test_snapshot_is_prepared_before_a_new_member_starts() -> None:
 def test_new_voter_gets_a_timeout_to_reply() -> None:
     core = leader_of(1)
     tick(core, TIMEOUT - 1)
-    core.propose_change(ADD_4)
+    core.propose_conf_change(ADD_4)
     settle(core)
     core.set_members(2, members(1, 4))
     tick(core, TIMEOUT)
@@ -176,7 +176,7 @@ def test_reports_about_strangers_are_ignored() -> None:
 
 def test_refusal_names_the_commit() -> None:
     core = leader_of(1, 2)
-    core.propose_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 1))
+    core.propose_conf_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 1))
     core.propose([b"a"])
     tell(core, raft.append_accepted, index=2)
     settle(core)

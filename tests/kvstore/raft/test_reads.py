@@ -62,7 +62,7 @@ def test_reader_gets_the_entries_that_were_postponed() -> None:
 
 def test_smaller_majority_releases_entries_and_reads() -> None:
     core = leader_of(1, 2)
-    core.propose_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 2))
+    core.propose_conf_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 2))
     core.propose([b"a"])
     tell(core, raft.append_accepted, index=2)
     settle(core)
