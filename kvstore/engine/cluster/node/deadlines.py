@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kvstore.engine.cluster.replica.replica import Replica
 
 SWEEP_INTERVAL: Final = 0.02
-"""Seconds between sweeps, which reject pending calls that have expired or whose client is gone."""
+"""Seconds between sweeps, which reject expired calls, and drop reads whose client is gone."""
 
 
 class BootClock:
