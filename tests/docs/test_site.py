@@ -68,6 +68,15 @@ def test_api_page_links_to_the_modules(site: Path) -> None:
 
 
 @pytest.mark.slow
+def test_site_works_without_hidden_directories(site: Path) -> None:
+    for page in site.rglob("*.html"):
+        for link in re.findall(r'href="([^":#]+\.html)', page.read_text()):
+            target = (page.parent / link).resolve().relative_to(site.resolve())
+            assert (site / target).exists(), (page, link)
+            assert not target.parts[0].startswith("."), (page, link)
+
+
+@pytest.mark.slow
 def test_signatures_list_their_options(site: Path) -> None:
     assert "Unpack" not in (site / "docs/api/kvstore.html").read_text()
 
