@@ -313,10 +313,12 @@ async def test_late_lookup_keeps_the_link_to_a_server_that_has_moved() -> None:
             await asyncio.sleep(0.1)  # for the second task to go on
             await connection.call(ECHO, packed)
 
-    with hosting(Subscriber(SimpleQueue()), kind="asyncio") as old, serving() as new:
-        _, service, new_address = new
-        found = FoundAddress(old, "127.0.0.1", locate)
-        async with connect_async(found, on_connect=log_in, timeout=STEP_TIMEOUT) as client:
+    with (
+        hosting(Subscriber(SimpleQueue()), kind="asyncio") as old_address,  # another program
+        serving() as (_, service, new_address),
+    ):
+        address = FoundAddress(old_address, "127.0.0.1", locate)
+        async with connect_async(address, on_connect=log_in, timeout=STEP_TIMEOUT) as client:
             for _ in range(2):
                 with pytest.raises(ProgramUnavailableError):
                     await client.call(ECHO, packed)
