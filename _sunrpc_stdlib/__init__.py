@@ -20,5 +20,6 @@ For commands and servers:
 - `stop_signals`: Ctrl-C and SIGTERM as requests to stop
 - `rate_limited_log`: loggers that a peer cannot flood
 - `server_output`: messages that a server may lose without harm
+- `socket_owners`: the user at the other end of a local TCP connection or datagram
 - `mounted_secrets`: key files that Docker or Kubernetes provides
 """

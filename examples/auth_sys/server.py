@@ -15,6 +15,9 @@ def admit_only(users: set[int], groups: set[int]) -> Policy:
     def policy(caller: Identity, _procedure: Procedure[..., Any]) -> bool | AuthStat:
         if caller.flavor != AUTH_SYS:
             return AuthStat.AUTH_TOOWEAK
+        # For a caller on this host, the kernel reports the real user.
+        if caller.peer.owner not in {None, caller.uid}:
+            return AuthStat.AUTH_REJECTEDCRED
         # `gid` is the caller's first group, and `gids` are its other groups.
         if caller.uid in users or not groups.isdisjoint([caller.gid, *caller.gids]):
             return True

@@ -11,6 +11,7 @@ from typing import Final
 _KVD: Final = re.compile(r"\bkvd\0")
 _DIRECTORY: Final = re.compile(r"\0--local-cluster=([^\0]+)")
 _OWN_PORT: Final = re.compile(r"\0--id=(\d+)\0.*?--advertise=localhost:(\d+)", re.DOTALL)
+_ALLOWED_USER: Final = re.compile(r"\0(--allow-user=[^\0]+)")
 _PEER_PORT: Final = re.compile(r"(?:\0--peers=|,)(\d+)@localhost:(\d+)")
 
 
@@ -29,6 +30,13 @@ def running_clusters() -> dict[Path, dict[int, int]]:
     return clusters
 
 
+def allow_user_options(pid: int) -> list[str]:
+    """Return the `--allow-user` options of a node, or none if it has ended."""
+    with suppress(OSError):
+        return _ALLOWED_USER.findall(_command(pid))
+    return []
+
+
 def is_kvd_running() -> bool:
     """Return whether any node runs, also one outside a local cluster."""
     return any(_KVD.search(command) for command in _commands())
@@ -36,7 +44,7 @@ def is_kvd_running() -> bool:
 
 def cluster_directory_of(pid: int) -> Path | None:
     """Return the directory in which a node was started. Raises `OSError` if it has ended."""
-    directory = _DIRECTORY.search(os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()))
+    directory = _DIRECTORY.search(_command(pid))
     return Path(directory[1]) if directory else None
 
 
@@ -46,5 +54,9 @@ def _commands() -> list[str]:
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has ended, or belongs to another user
             if (process / "ns/net").samefile("/proc/self/ns/net"):
-                commands.append(os.fsdecode((process / "cmdline").read_bytes()))
+                commands.append(_command(int(process.name)))
     return commands
+
+
+def _command(pid: int) -> str:
+    return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes())

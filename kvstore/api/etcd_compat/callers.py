@@ -21,9 +21,10 @@ from kvstore.api.etcd_compat.translation import (
 )
 from kvstore.api.http.jobs import JobFuture
 from kvstore.engine.interface import complete
+from kvstore.mvcc.command_results import RequestError
 from kvstore.service import procedures
 from kvstore.service.in_process_calls import HEADER, pass_result
-from kvstore.service.policy import AccountIdentity, log_denial
+from kvstore.service.policy import ALL_KEYS, AccountIdentity, Operation, log_denial
 from rpcgen_py import DeferredReply, Identity
 
 if TYPE_CHECKING:
@@ -89,6 +90,11 @@ class ApiAccess(NamedTuple):
         if not service.policy.allows_anything(identity):
             log_denial(identity, "use etcd's API without any permission")
             raise denied_error(identity)
+        if service.local_users is not None:
+            try:
+                service.local_users.check(peer, [(Operation.WRITE, ALL_KEYS)])
+            except RequestError as error:
+                raise ApiError(GrpcCode.PERMISSION_DENIED, f"kvd: {error.message}") from None
         return ApiRequestContext(service, identity, needs_leader=needs_leader(headers))
 
     def admit_without_rights(self, peer: Peer, headers: Mapping[str, str]) -> ApiRequestContext:

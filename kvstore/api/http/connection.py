@@ -95,9 +95,8 @@ class HttpConnection(Receiver):
         if peer is None:
             self._transport.abort()
             return
-        _, local_port, *_ = transport.get_extra_info("sockname")
         quota = ConnectionQuota(self._quotas, peer, self.drop)
-        self._requests = OpenRequests(self._handler, peer, local_port, quota, self.wake)
+        self._requests = OpenRequests(self._handler, peer, quota, self.wake)
         self._connections.add(self)
         if self._input:
             self.wake()

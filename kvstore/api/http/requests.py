@@ -101,13 +101,11 @@ class OpenRequests:
         self,
         handler: Handler,
         peer: Peer,
-        local_port: int,
         quota: ConnectionQuota,
         wake: Callable[[], None],
     ) -> None:
         self.handler = handler
         self.peer = peer
-        self.local_port = local_port
         self.quota = quota
         self.wake = wake
         self.by_id: dict[int, HttpRequest] = {}
@@ -233,7 +231,6 @@ class HttpRequest:
     ) -> None:
         self.id = request_id
         self.peer = requests.peer
-        self.local_port = requests.local_port
         self.method = method
         self.path, _, self.query = target.partition("?")
         self.headers = headers

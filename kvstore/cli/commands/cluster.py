@@ -33,6 +33,7 @@ from kvstore.cli.commands.nodes import VERBOSE_COLUMNS, describe_node
 from kvstore.client.base.members import is_local
 from kvstore.local_cluster.directory import ClusterDirectory, default_directory, select_nodes
 from kvstore.local_cluster.errors import ClusterError, ClusterMismatchError
+from kvstore.service.local_users import ALLOW_USER_HELP, parse_users
 from rpcgen_py import parse_address
 
 assert sys.platform == "linux"  # noqa: S101 (for mypy; `main` imports this only on Linux)
@@ -79,6 +80,13 @@ def configure_cluster(parser: CommandParser) -> None:
         "with its data (default: 9001, or any free ports if these are taken)",
         positive,
     )
+    add_option(
+        commands["start"],
+        "--allow-user=USER",
+        f"{ALLOW_USER_HELP}. It lasts until you stop all nodes (default: only you and root)",
+        parse_users,
+        action="extend",
+    )
     commands["start"].add_argument(
         "--tls",
         action="store_true",
@@ -119,6 +127,7 @@ def configure_cluster(parser: CommandParser) -> None:
         'eval "$(kvctl cluster start)"',
         'eval "$(kvctl cluster start --tls)"',
         "kvctl cluster start -n 5",
+        "kvctl cluster start --allow-user=www-data",
     )
     commands["logs"].examples = ("kvctl cluster logs", "kvctl cluster logs --follow 2")
 
@@ -133,7 +142,7 @@ def run_cluster_start(options: argparse.Namespace) -> ExitCode:
         return print_failure("ports end at 65535", ExitCode.USAGE)
     if options.port is not None and options.replace is not None:
         return print_failure("--replace keeps the ports; omit --port", ExitCode.USAGE)
-    kvd_options = []
+    kvd_options = [f"--allow-user={name}" for name in options.allow_user or ()]
     if options.cache_slot_size is not None:
         kvd_options.append(f"--cache-slot-size={options.cache_slot_size}")
     start_options = cluster.StartOptions(

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from kvstore.cli.base.arguments import CommandParser
     from kvstore.client.admin import Admin, StoredPolicy
 
-_NO_POLICY: Final = "there is no policy: anyone who can connect can do anything"
+_NO_POLICY: Final = "there is no policy: every caller that a node serves can do anything"
 
 _TEMPLATE: Final = """\
 # Calls that no rule allows are denied. Operators, who have the cluster key, can do anything.

@@ -26,7 +26,6 @@ import msgspec
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.errors import RemoteSystemError
-from rpcgen_py.runtime.programs.context import Peer
 from rpcgen_py.runtime.protocol.duplicate_request_cache import (
     RUN,
     DuplicateRequestCache,
@@ -38,6 +37,7 @@ from rpcgen_py.runtime.protocol.server_core import Call, ServerConnection
 from rpcgen_py.runtime.transport.sockets.system import (
     DONT_WAIT,
     READABLE,
+    DatagramPeer,
     await_events,
     gevent_monkey,
     set_receive_timeout,
@@ -48,6 +48,7 @@ from rpcgen_py.runtime.wire.precomputed_headers import MARK_SIZE
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
+    from rpcgen_py.runtime.programs.context import Peer
     from rpcgen_py.runtime.protocol.server_call import DecodedHeader
     from rpcgen_py.runtime.protocol.server_core import ServerCore
     from rpcgen_py.runtime.transport.server.limits import Limits
@@ -277,7 +278,7 @@ class Endpoint:
 
     def __init__(self, listener: Listener) -> None:
         self._socket = listener.socket
-        self._host = listener.address.host
+        self._host, self._port = listener.address.host, listener.address.port
         self._is_wildcard = (
             not self._host or ip_address(self._host.partition("%")[0]).is_unspecified
         )
@@ -316,7 +317,9 @@ class Endpoint:
             if len(self._sources) >= _MAX_SOURCES:
                 self._sources.clear()
             client_host, client_port, *_ = sockaddr
-            peer = Peer("udp", unmap_ipv4(client_host), client_port, unmap_ipv4(host))
+            peer = DatagramPeer(
+                "udp", unmap_ipv4(client_host), client_port, unmap_ipv4(host), local_port=self._port
+            )
             source = Source(sockaddr, peer, ancillary)
             self._sources[sockaddr, host] = source
         return source

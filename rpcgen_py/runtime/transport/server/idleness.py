@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import errno
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
+from _sunrpc_stdlib.socket_owners import SHORTAGE_ERRORS
 from rpcgen_py.runtime.transport.sockets.system import MIN_PROGRESS
 
 if TYPE_CHECKING:
@@ -22,9 +22,6 @@ log = rate_limited_logger(__name__)
 
 _PARTIAL_CALL_FACTOR: Final = 4
 """Factor by which eviction is delayed if a client has sent part of a call. It may be slow."""
-
-_SHORTAGE_ERRORS: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
-"""Errors from `accept` that closing another connection can cure."""
 
 _SHORTAGE_LOG_INTERVAL: Final = 60.0
 """A resource shortage is logged only if there has been none for this many seconds."""
@@ -114,7 +111,7 @@ class IdleEvictor(Generic[C]):
         This also logs the error. A shortage of file descriptors is logged only once, even if it
         affects many clients.
         """
-        if error.errno not in _SHORTAGE_ERRORS:
+        if error.errno not in SHORTAGE_ERRORS:
             log.warning("cannot accept at %s: %s", address, error)
             return False
         now = monotonic()

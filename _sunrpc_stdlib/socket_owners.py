@@ -1,0 +1,97 @@
+"""The user who owns a TCP or UDP socket on this host.
+
+Unix sockets have SO_PEERCRED for this, but TCP and UDP have no such option. Instead, Linux
+describes any socket in the network namespace if you know its two ends: see sock_diag(7). Other
+systems don't, and neither do some sandboxes and emulators.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+import sys
+from typing import Final, Literal, TypeAlias
+
+End: TypeAlias = tuple[str, int]
+"""An IP address and a port."""
+
+_Protocol: TypeAlias = Literal["tcp", "udp"]
+
+NO_OWNER: Final = -1
+"""The owner of a local socket that the kernel names nobody for, usually because it is closed."""
+
+RELAY_HOST: Final = "127.255.255.254"
+"""The address from which a proxy connects for another user, so as not to lend them its identity."""
+
+SHORTAGE_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+"""The errors for a lack of descriptors or memory."""
+
+_SOCK_DIAG: Final = 4  # the netlink protocol
+_BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY, the type of the request and the reply
+_NLM_F_REQUEST: Final = 1
+_ANY: Final = 0xFFFFFFFF  # any state, or any cookie
+_TCP_LISTEN: Final = 10
+_LOOPBACK: Final = 1  # this interface index also matches sockets that are bound to no interface
+
+_REQUEST: Final = struct.Struct("=IHH8xBB2xI2s2s16s16sIII")
+"""`nlmsghdr` (length, type, flags) and `inet_diag_req_v2` (family, protocol, states, two ports, two
+addresses, interface, cookie)."""
+
+_REPLY: Final = struct.Struct("=4xH10xxB62xII")
+"""`nlmsghdr` (type) and `inet_diag_msg` (state, user id, inode)."""
+
+
+def peer_owner(protocol: _Protocol, peer: End, local: End) -> int | None:
+    """Return the user id of the socket at `peer`, which has called our socket at `local`.
+
+    Return None if the peer is on another host, or if this system cannot name owners. A peer cannot
+    bring about None by closing its socket or by using up our descriptors: that gives `NO_OWNER`.
+    """
+    # Linux drops packets from other hosts that have a loopback address, or the receiver's own.
+    if not (peer[0] == local[0] or _is_loopback(peer[0]) or _is_loopback(local[0])):
+        return None
+    try:
+        state, user_id, inode = _describe(protocol, peer, local)
+        # A closed socket has no inode, and can look like root's. A listener is another socket.
+        if inode and state != _TCP_LISTEN and peer[0] != RELAY_HOST:
+            return user_id
+        # A kernel without the module for this protocol finds no socket, not even ours.
+        return NO_OWNER if state or _describe(protocol, local, peer)[0] else None
+    except OSError as error:
+        return NO_OWNER if error.errno in SHORTAGE_ERRORS else None
+
+
+def listener_owner(listener: End) -> int | None:
+    """Return the user id of the TCP socket that listens at an address, or None if it is unknown."""
+    try:
+        state, user_id, _ = _describe("tcp", listener, (listener[0], 0))
+    except OSError:
+        return None
+    return user_id if state else None
+
+
+def _is_loopback(host: str) -> bool:
+    return host == "::1" or host.startswith("127.")
+
+
+def _describe(protocol: _Protocol, own: End, remote: End) -> tuple[int, int, int]:
+    """Return the state, user id and inode of the socket at `own` that receives from `remote`.
+
+    All three are 0 if there is none. Raises `OSError` if the kernel cannot be asked.
+    """
+    if sys.platform != "linux":
+        return 0, 0, 0
+    family = socket.AF_INET6 if ":" in own[0] else socket.AF_INET
+    # For UDP, Linux expects the two ends in the opposite order.
+    ends = (own, remote) if protocol == "tcp" else (remote, own)
+    ports = [port.to_bytes(2) for _, port in ends]
+    ips = [socket.inet_pton(family, host.partition("%")[0]) for host, _ in ends]
+    header = _REQUEST.size, _BY_FAMILY, _NLM_F_REQUEST
+    number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
+    request = _REQUEST.pack(*header, family, number, _ANY, *ports, *ips, _LOOPBACK, _ANY, _ANY)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
+        kernel.send(request)
+        reply = kernel.recv(4096, socket.MSG_DONTWAIT)  # it is ready when `send` returns
+    kind, state, user_id, inode = _REPLY.unpack_from(reply.ljust(_REPLY.size))
+    return (state, user_id, inode) if kind == _BY_FAMILY else (0, 0, 0)
