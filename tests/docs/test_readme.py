@@ -46,7 +46,13 @@ def list_files(user: dict[str, str]) -> set[Path]:
 
 @pytest.mark.parametrize(
     "text",
-    [pytest.param(CLUSTER_IN_PYTHON, marks=pytest.mark.core), SERVICES, CALCULATOR],
+    [
+        pytest.param(CLUSTER_IN_PYTHON, marks=pytest.mark.core),
+        *(
+            pytest.param(text, marks=pytest.mark.needs("socket owners"))
+            for text in (SERVICES, CALCULATOR)
+        ),
+    ],
     ids=["cluster", "services", "calc"],
 )
 def test_examples_need_only_python(user: dict[str, str], text: str) -> None:

@@ -78,6 +78,17 @@ def test_only_members_of_group_are_admitted(directory: Path, client: list[str]) 
         assert by_other_group.stdout == "user 0: first\n", by_other_group
 
 
+@pytest.mark.needs("socket owners")
+def test_local_caller_cannot_post_as_another_user(directory: Path) -> None:
+    board = load(directory / "board.x")
+    with (
+        serving(directory, "--users=4242") as (_, port),
+        board.BOARD_V1Client("127.0.0.1", int(port), auth=AuthSys(4242, 0)) as stub,
+        pytest.raises(AuthError),
+    ):
+        stub.POST_NOTICE("forged")
+
+
 class EmptyAuthSys:
     """An AUTH_SYS credential without a body."""
 

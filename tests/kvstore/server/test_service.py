@@ -19,6 +19,7 @@ import pytest
 from tests.docs.pages import PROJECT
 from tests.kvstore.cluster import READY_WITHIN, kvctl, run, started
 from tests.support.environment.network_namespaces import command
+from tests.support.environment.other_users import as_user
 from tests.support.environment.ports import free_ports
 
 UID = 54321
@@ -51,14 +52,7 @@ def test_kvd_accepts_shipped_options(tmp_path: Path) -> None:
 @pytest.mark.needs("other users")
 @pytest.mark.slow
 def test_service_runs_as_another_user(tmp_path: Path) -> None:
-    if not shutil.which("setpriv"):
-        pytest.skip("needs setpriv (util-linux)")
-    # The service may read all files, because Python may be in root's home directory. It may write
-    # only its own.
-    as_service_user = ("setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups")
-    as_service_user += ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
-    if run(*as_service_user, "true").returncode:
-        pytest.skip("needs the capability CAP_DAC_READ_SEARCH")
+    as_service_user = as_user(UID)
     (port,) = free_ports(1)
     state = tmp_path / "sunrpc-kv"
     state.mkdir()

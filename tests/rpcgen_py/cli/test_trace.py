@@ -17,6 +17,10 @@ from typing import Any
 
 import pytest
 
+from _sunrpc_stdlib.socket_owners import NO_OWNER
+from rpcgen_py import RpcError
+from rpcgen_py.runtime.transport.sockets.system import peer_of
+from sunrpc_calc._generated import calc
 from tests.calc.servers import running
 from tests.kvstore.cluster import within
 from tests.rpcgen_py.capture.calc import CALC, call, reply
@@ -28,6 +32,7 @@ from tests.support.environment.network_namespaces import (
     first_line,
     stop,
 )
+from tests.support.environment.other_users import stranger
 from tests.support.processes import fork_server
 
 
@@ -363,3 +368,46 @@ def test_registered_trace_replaces_server_in_rpcbind(tmp_path: Path) -> None:
         result = host.run(command("rpcgen-py"), "trace", "--to=localhost:4045", "--register", CALC)
         assert result.returncode == 3
         assert "; remove its entry with `rpcinfo -d 824377344 " in result.stderr
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_file_is_private(tmp_path: Path, exists: bool) -> None:
+    file = tmp_path / "calls.jsonl"
+    if exists:
+        file.touch(0o644)
+    with start_trace_to_socket(tmp_path, umask=0):
+        assert file.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.needs("other users", "socket owners")
+@pytest.mark.never_retried
+@pytest.mark.parametrize("transport", ["tcp", "udp", "unix"])
+def test_proxy_on_loopback_refuses_another_user(tmp_path: Path, transport: str) -> None:
+    with running(path=tmp_path / "socket") as server:
+        to = next(url for url in server.addresses if url.startswith(transport) and "[" not in url)
+        with start_trace(tmp_path, to) as trace:
+            with calc.CALC_V1Client(trace.address, timeout=60) as client:
+                assert client.ADD(calc.operands(5, 3)) == 8
+            with (
+                stranger(),
+                pytest.raises(RpcError),
+                calc.CALC_V1Client(trace.address, timeout=1) as client,
+            ):
+                client.ADD(calc.operands(1, 1))
+            assert "the client is another user's" in first_line(trace.process.stderr)
+            trace.stop()
+    additions = [exchange for exchange in trace.exchanges() if exchange["procedure"] == "ADD"]
+    assert {addition["arguments"]["a"] for addition in additions} == {5}
+
+
+@pytest.mark.needs("other users", "socket owners")
+@pytest.mark.never_retried
+def test_another_user_reaches_a_third_users_server_without_our_identity(tmp_path: Path) -> None:
+    with stranger(61003):
+        server = socket.create_server(("127.0.0.1", 0))
+    with server, start_trace(tmp_path, f"localhost:{server.getsockname()[1]}") as trace:
+        for uid, owner in (0, 0), (61002, NO_OWNER):
+            with stranger(uid), connect(trace.port):
+                connection, source = server.accept()
+                with connection:
+                    assert peer_of(connection, "tcp", source).owner == owner

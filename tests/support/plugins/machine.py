@@ -21,6 +21,7 @@ import resource
 import shutil
 import signal
 import socket
+import struct
 import subprocess
 import tempfile
 from collections.abc import Callable
@@ -179,6 +180,18 @@ def _has_robust_futexes() -> bool:
     return bool(ctypes.CDLL(None).syscall(100, 0, ctypes.byref(head), ctypes.byref(size)) == 0)
 
 
+def _names_socket_owners() -> bool:
+    """Return False in sandboxes without sock_diag(7). The product's lookup may not decide this."""
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 4) as kernel:
+            # Ask for all listening TCP sockets of IPv4. NLMSG_DONE carries an error if it cannot.
+            kernel.send(struct.pack("=IHH8xBB2xI48x", 72, 20, 0x301, socket.AF_INET, 6, 1 << 10))
+            kind, code = struct.unpack_from("=4xH10xi", kernel.recv(1 << 16))
+    except (AttributeError, OSError):
+        return False
+    return bool(kind == 20 or code == 0)
+
+
 class Need(NamedTuple):
     is_met: Callable[[], bool]
     reason: str
@@ -191,6 +204,7 @@ NEEDS = {
         _may_create_namespaces, "needs root's right to mount and to create namespaces"
     ),
     "other users": Need(_may_act_as_others, "needs root's right to act as other users"),
+    "socket owners": Need(_names_socket_owners, "needs a kernel that names the owners of sockets"),
     "packet captures": Need(
         lambda: _is_root_with(_NET_RAW, _NET_ADMIN), "needs root's right to capture packets"
     ),

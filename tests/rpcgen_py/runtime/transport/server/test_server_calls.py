@@ -20,6 +20,7 @@ from rpcgen_py.runtime.transport.server.aio import server as asyncio_server
 from rpcgen_py.runtime.transport.server.blocking.stream import RECEIVE_SIZE
 from rpcgen_py.runtime.transport.server.datagram import Endpoint, Source
 from rpcgen_py.runtime.transport.server.listeners import bind
+from rpcgen_py.runtime.transport.sockets.system import DatagramPeer
 from rpcgen_py.runtime.wire.address import parse_address
 from tests.rpcgen_py.runtime.transport.harness import (
     CONCURRENT_SERVERS,
@@ -437,7 +438,9 @@ def test_reply_comes_from_called_address(host: str, called_host: str) -> None:
             data, source = endpoint.receive()
             assert data == b"call"
             client_host, client_port = client.getsockname()[:2]
-            assert source.peer == Peer("udp", client_host, client_port, called_host)
+            assert source.peer == DatagramPeer(
+                "udp", client_host, client_port, called_host, local_port=listener.address.port
+            )
             endpoint.reply(bytes(4) + b"reply", source)  # `reply` removes the record mark
             assert client.recv(100) == b"reply"
     finally:
