@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Callable
+
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from rpcgen_py.runtime.protocol.duplicate_request_cache import (
     DROP,
+    ENTRY_SIZE,
     RUN,
     DuplicateRequestCache,
     Key,
@@ -17,10 +21,10 @@ from tests.rpcgen_py.runtime.wire.messages import call, words
 
 pytestmark = pytest.mark.core
 
-MAX_CALLS, MAX_BYTES, MAX_AGE = 3, 20, 10
+MAX_CALLS, MAX_BYTES, MAX_AGE = 3, 8 * ENTRY_SIZE, 10
 
-keys = st.integers(0, 7).map(lambda address: (address, b"", 0))
-replies = st.none() | st.binary(max_size=12)
+keys = st.tuples(st.tuples(st.integers(0, 1), st.integers(0, 2)), st.just(b""), st.integers(0, 3))
+replies = st.none() | st.sampled_from([1, 30, ENTRY_SIZE, 5 * ENTRY_SIZE]).map(bytes)
 
 
 class Calls(RuleBasedStateMachine):
@@ -36,16 +40,18 @@ class Calls(RuleBasedStateMachine):
     @rule(key=keys)
     def begin(self, key: Key) -> None:
         oldest = self.now - MAX_AGE
-        self.running = {k: start for k, start in self.running.items() if start > oldest}
         self.finished = {k: (end, v) for k, (end, v) in self.finished.items() if end > oldest}
         action = self.cache.begin(key, self.now)
+        is_full = len(self.running) == MAX_CALLS
         if key in self.finished:
             _, reply = self.finished[key]
             assert action == (DROP if reply is None else reply)
-        elif key in self.running or len(self.running) == MAX_CALLS:
+        elif key in self.running or (is_full and min(self.running.values()) > oldest):
             assert action is DROP
         else:
             assert action is RUN
+            if is_full:
+                del self.running[next(iter(self.running))]
             self.running[key] = self.now
 
     @rule(key=keys, reply=replies)
@@ -54,8 +60,17 @@ class Calls(RuleBasedStateMachine):
         if self.running.pop(key, None) is None:
             return
         self.finished[key] = self.now, reply
-        while len(self.finished) > MAX_CALLS or self.reply_size() > MAX_BYTES:
-            del self.finished[next(iter(self.finished))]
+        evicted = self.finished.keys() - self.cache._finished.keys()  # noqa: SLF001
+        assert bool(evicted) == (self.sizes()[()] > MAX_BYTES)
+        for address in {address for address, _, _ in evicted}:
+            is_kept = [k not in evicted for k in self.finished if k[0] == address]
+            assert is_kept == sorted(is_kept), "a socket loses its oldest replies"
+        self.finished = {k: v for k, v in self.finished.items() if k not in evicted}
+
+    @rule(key=keys, reply=replies)
+    def run(self, key: Key, reply: bytes | None) -> None:
+        self.begin(key)
+        self.finish(key, reply)
 
     @rule(key=keys)
     def abandon(self, key: Key) -> None:
@@ -66,16 +81,71 @@ class Calls(RuleBasedStateMachine):
     def time_passes(self, seconds: int) -> None:
         self.now += seconds
 
-    def reply_size(self) -> int:
-        return sum(len(reply or b"") for _, reply in self.finished.values())
+    def sizes(self) -> Counter[tuple[object, ...]]:
+        """Return the sizes of the cache, each host and each socket, by their addresses."""
+        sizes: Counter[tuple[object, ...]] = Counter()
+        for (address, _, _), (_, reply) in self.finished.items():
+            for length in range(3):
+                sizes[address[:length]] += ENTRY_SIZE + len(reply or b"")
+        return sizes
 
     @invariant()
-    def respects_limits(self) -> None:
-        assert len(self.cache) == len(self.running) + len(self.finished) <= 2 * MAX_CALLS
-        assert self.cache._bytes == self.reply_size() <= MAX_BYTES  # noqa: SLF001
+    def holds_nothing_else(self) -> None:
+        hosts, sizes = self.cache._hosts, self.sizes()  # noqa: SLF001
+        assert hosts.size == sizes.pop((), 0) <= MAX_BYTES
+        for parent in (hosts, *hosts.members.values()):
+            ranked = {(rank, member) for rank, row in parent.ranks.items() for member in row}
+            assert ranked == {(m.size.bit_length(), m) for m in parent.members.values()}
+            for name, member in parent.members.items():
+                assert member.size == sizes.pop((name,) if parent is hosts else name)
+        assert not sizes
 
 
 TestCalls = Calls.TestCase
+
+
+@pytest.mark.parametrize("size", [32, 8800])
+@pytest.mark.parametrize(
+    ("busy_address", "quiet_count"),
+    [
+        (lambda _: ("here", 2), 10),
+        (lambda n: ("here", 2 + n % 8), 10),
+        (lambda n: ("here", 2 + n % 200), 1),
+        (lambda n: ("there", n), 10),
+        (lambda n: (n % 8, n), 10),
+    ],
+    ids=["one socket", "several sockets", "new sockets", "another host", "several hosts"],
+)
+def test_busy_caller_evicts_only_its_own_replies(
+    busy_address: Callable[[int], tuple[object, int]], quiet_count: int, size: int
+) -> None:
+    cache = DuplicateRequestCache(max_bytes=400 * ENTRY_SIZE)
+    quiet_keys = [(("here", 1), b"", n) for n in range(quiet_count)]
+    for number in range(3000):
+        if number == 1500:  # the cache is full by now
+            for key in quiet_keys:
+                assert cache.begin(key, 0) is RUN
+                cache.finish(key, b"paid", 0)
+        busy_key = busy_address(number), b"", number
+        assert cache.begin(busy_key, 0) is RUN
+        cache.finish(busy_key, bytes(size), 0)
+        assert cache.begin(busy_key, 0) == bytes(size)
+    assert [cache.begin(key, 0) for key in quiet_keys] == [b"paid"] * quiet_count
+
+
+def test_default_size_has_room_for_every_ephemeral_port() -> None:
+    cache = DuplicateRequestCache()
+    port_keys = [(("here", port), b"", 0) for port in range(32768, 61000)]
+    for key in port_keys:
+        cache.begin(key, 0)
+        cache.finish(key, bytes(100), 0)
+    assert cache.begin(port_keys[0], 0) == bytes(100)
+
+
+def test_long_call_is_not_run_again() -> None:
+    cache, key = DuplicateRequestCache(), (("here", 1), b"", 0)
+    assert [cache.begin(key, now) for now in (0, 3600)] == [RUN, DROP]
+
 
 CLIENT = ("192.0.2.1", 1000)
 DATA = call(1, 2, 3, words(4), xid=5)
@@ -94,7 +164,7 @@ DATA = call(1, 2, 3, words(4), xid=5)
         (CLIENT, DATA + b"more"),
     ],
 )
-def test_different_calls_have_different_keys(address: object, data: bytes) -> None:
+def test_different_calls_have_different_keys(address: tuple[str, int], data: bytes) -> None:
     """Change one of the fields that identify a call (rule 26 of docs/rpc/wire.md)."""
     assert call_key(address, data) != call_key(CLIENT, DATA)
 

@@ -195,6 +195,22 @@ def test_unix_socket_identifies_client_process(serving: Serving, tmp_path: Path)
     assert not path.exists()
 
 
+def test_busy_udp_caller_does_not_evict_a_reply(serving: Serving) -> None:
+    payment = request(ECHO, b"pay")[4:]
+    with (
+        serving(UDP, max_datagram=64000) as (_, service, address),
+        raw_socket(address) as payer,
+        connect(address) as other,
+    ):
+        payer.send(payment)
+        reply = payer.recv(100)
+        for _ in range(600):  # more than the cache holds
+            invoke(other, BIG, b"60000")
+        payer.send(payment)
+        assert payer.recv(100) == reply
+        assert service.seen.count(b"pay") == 1
+
+
 RETRANSMIT_AFTER = 0.1
 """Seconds after which clients retransmit a call."""
 
