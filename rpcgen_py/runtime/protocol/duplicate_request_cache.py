@@ -8,7 +8,7 @@ Over UDP, a client retransmits a call if it gets no reply (RFC 5531 §5). What t
     finish     -                   stores the reply     -
     abandon    -                   forgets the call     -
 
-Replies expire with age. A full cache evicts from whoever holds the most, so that a busy caller loses
+Replies expire with age. A full cache evicts from whoever holds the most, so a busy caller loses
 its own replies, and not those of others. It first chooses a host, because a caller may use a new
 socket for each call, then one of that host's sockets, and then that socket's oldest reply.
 """

@@ -11,6 +11,16 @@ LARGE_TRANSFER: Final = 4096
 Fewer bytes arrive quickly even on a slow link.
 """
 
+CHECK_AFTER: Final = 0.01
+"""Seconds without a call after which the client checks a link before the next one.
+
+Servers close idle connections. If the client sent calls over a closed one, it could not always tell
+whether they were executed.
+"""
+
+RESET_TIMEOUT: Final = 1.0
+"""Seconds to wait after EOF for the reset that shows a call to be unread. It takes a round trip."""
+
 _MAX_INTERVAL_FACTOR: Final = 4
 """Longest time between keepalive calls, as a multiple of `keepalive`."""
 

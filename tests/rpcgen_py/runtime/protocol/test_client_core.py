@@ -137,20 +137,21 @@ def test_xids_wrap_and_skip_pending_calls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("unread", "executed"),  # each call is 52 bytes long
+    ("sent_count", "is_last_unread", "executed"),
     [
-        (0, ["unknown", "unknown", "unknown", "unknown"]),
-        (1, ["unknown", "unknown", "unknown", "no"]),
-        (44, ["unknown", "unknown", "unknown", "no"]),
-        (60, ["unknown", "unknown", "no", "no"]),
+        (4, False, ["unknown", "unknown", "unknown", "unknown"]),
+        (4, True, ["unknown", "unknown", "unknown", "no"]),
+        (3, True, ["unknown", "unknown", "no", "no"]),
     ],
 )
-def test_unread_calls_were_not_executed(unread: int, executed: list[str]) -> None:
+def test_unread_call_was_not_executed(
+    sent_count: int, is_last_unread: bool, executed: list[str]
+) -> None:
     core = ClientCore(AuthNone(), first_xid=0xFFFFFFFE)
     calls = [core.start_call(ADD, words(1, 2)) for _ in range(4)]
-    for pending in calls:
+    for pending in calls[:sent_count]:
         pending.sent = True
-    core.disconnect("gone", unread=unread)
+    core.disconnect("gone", is_last_unread=is_last_unread)
     errors = [pending.error for pending in calls if isinstance(pending.error, RpcError)]
     assert [error.executed for error in errors] == executed
 

@@ -15,7 +15,7 @@ import pytest
 import ipc_suite
 from rpcgen_py import ChannelConnection, ChannelServer, Context, Hook, TlsOptions, connect
 from rpcgen_py.errors import ConnectionLostError, ProgramUnavailableError
-from rpcgen_py.runtime.transport.client.blocking.link import CHECK_AFTER
+from rpcgen_py.runtime.transport.client.keepalive import CHECK_AFTER
 from rpcgen_py.runtime.transport.connection import Connection
 from rpcgen_py.testing import connect_to
 from sunrpc_calc._generated.calc import CALC_V2Client, operands
