@@ -216,7 +216,7 @@ def connect_async(
 
     `on_connect` can be a coroutine function. To subscribe to events there, call `connection.serve`.
     The client then reconnects as soon as the connection is lost, without waiting for the next call.
-    Set `keepalive`, too, to notice a broken network.
+    Set `keepalive`, too, to notice a broken network. Handlers' calls don't wait for `on_connect`.
 
     Raises TypeError or ValueError for invalid arguments, and `ConnectError` if it cannot connect.
     Over UDP, only the first call detects that there is no server.

@@ -10,6 +10,7 @@ import math
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakValueDictionary
 
 from _sunrpc_stdlib.forks import run_in_child
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
@@ -24,13 +25,22 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.protocol.server_core import Call, Handler, ServerCore
     from rpcgen_py.runtime.transport.client.link_set import LinkSet
     from rpcgen_py.runtime.transport.client.options import ClientSettings
+    from rpcgen_py.runtime.transport.server.aio.handlers import HandlerRunner
     from rpcgen_py.runtime.wire.address import Transport
 
-_MAX_CALLS: Final = 1024
-"""Maximum number of calls from the server in progress."""
+_MAX_CALLS: Final = 1 << 16
+_MAX_BYTES: Final = 1 << 27
+"""Maximum number and total size of the calls from the server in progress."""
 
 _STABLE_AFTER: Final = 5.0
 """Seconds that a link must have lasted for a subscriber to reconnect at once."""
+
+
+_runners: WeakValueDictionary[tuple[int, int], HandlerRunner] = WeakValueDictionary()
+"""The runners, by the ids of their programs and event loop.
+
+Handlers outlive their link, so the links of a client share a runner, and with it the limits.
+"""
 
 
 class Subscription:
@@ -66,8 +76,8 @@ class Subscription:
         link = self._links.current
         return is_subscriber and (link is None or link.is_closed) and not self._settings.core.closed
 
-    def reconnect_later(self, error: BaseException | None = None) -> None:
-        """Schedule `reconnect` if the client `must_reconnect`. Log the last attempt's `error`.
+    def reconnect_later(self, error: BaseException | str | None) -> None:
+        """Schedule `reconnect` if the client `must_reconnect`. Log why it is disconnected.
 
         The delay also grows if the server accepts each connection, but soon closes it.
         """
@@ -96,8 +106,9 @@ def _warn(message: str, subject: object) -> None:
 class Callbacks:
     """Calls from the server over one link. `send` sends the replies.
 
-    Only `programs` can be called. At most 1,024 calls, totalling at most `max_size` bytes, can be
-    in progress.
+    Only `programs` can be called. Each call starts when it arrives. Neither a queue nor a pause in
+    reading would be safe: a running handler may wait for a reply that comes behind the other calls,
+    or that the server sends only after one of them has finished.
     """
 
     def __init__(
@@ -112,19 +123,25 @@ class Callbacks:
         from rpcgen_py.runtime.transport.server.aio.handlers import HandlerRunner
         from rpcgen_py.runtime.transport.server.limits import Limits
 
+        size = max(_MAX_BYTES, max_size)
         limits = Limits(
-            max_connections=1, max_queued=_MAX_CALLS, max_record=max_size, max_buffered=max_size
+            max_connections=1, max_queued=_MAX_CALLS, max_record=size, max_buffered=size
         )
-        loop = asyncio.get_running_loop()
-        self._runner = HandlerRunner(programs or ServerCore(), limits, _MAX_CALLS, loop)
+        core, loop = programs or ServerCore(), asyncio.get_running_loop()
+        runner = HandlerRunner(core, limits, _MAX_CALLS, loop)
+        self._runner = _runners.setdefault((id(core), id(loop)), runner)
+        self._new_context = runner.new_context  # this link's, which knows of its `on_connect`
         self._connection = ServerConnection(connected_peer(sock, transport))
         self._send = send
 
     def handle(self, record: bytes) -> None:
         """Run a call. Raises `RecordError` if too many are in progress."""
         if self._runner.is_full:
-            raise RecordError("more calls than this client can handle")
-        self._runner.new_context().run(self._serve, record)
+            problem = "more calls than this client can handle; finish them faster, or send fewer"
+            text = "%s sent %s. Disconnecting, so its further calls are lost"
+            rate_limited_logger(__name__).error(text, self._connection.peer, problem)
+            raise RecordError(problem)
+        self._new_context().run(self._serve, record)
 
     def _serve(self, record: bytes) -> None:
         call = self._runner.core.accept(record, 0, len(record), self._connection)

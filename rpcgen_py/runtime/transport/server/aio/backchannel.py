@@ -32,13 +32,19 @@ _DISCONNECTED: Final = "the client has disconnected"
 class Backchannel(AsyncConnection):
     """The `Context.backchannel` of one client. `write` sends a message to that client.
 
-    The server's hooks run around each call.
+    `on_wait` gets 1 when a call begins to wait for its reply, and -1 when it stops. The server's
+    hooks run around each call.
     """
 
-    def __init__(self, connection: ServerConnection, write: Callable[[bytes], None]) -> None:
+    def __init__(
+        self,
+        connection: ServerConnection,
+        write: Callable[[bytes], None],
+        on_wait: Callable[[int], None],
+    ) -> None:
         self._core = WrappedCore()
         self._connection = connection
-        self._write = write
+        self._write, self._on_wait = write, on_wait
         self._hooks = ClientHooks(connection.hooks, connection.peer)
         self.limit, self.timeout = self._core.limit, DEFAULT_TIMEOUT
         connection.take_reply = self._core.receive
@@ -68,6 +74,7 @@ class Backchannel(AsyncConnection):
         done = asyncio.Event()
         pending.notify = lambda _: done.set()
         self._core.expect_reply(pending)
+        self._on_wait(1)
         try:
             self._write(pending.message)
             async with asyncio.timeout(clamp_delay(seconds)):
@@ -77,6 +84,7 @@ class Backchannel(AsyncConnection):
             raise ReplyTimeout(f"{name}: {peer} did not reply in time") from None
         finally:
             self._core.forget(pending)
+            self._on_wait(-1)
 
     async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
         packed = pack_arguments(procedure, self.limit, args, kwargs)
