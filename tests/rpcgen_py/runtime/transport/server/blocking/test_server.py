@@ -341,7 +341,7 @@ def test_call_during_idle_close_is_executed_once(
 ) -> None:
     """Close a connection as idle after a call has arrived, but before its thread has read it."""
     streams: list[ThreadedServerStream] = []
-    may_close, has_reply = threading.Event(), threading.Event()
+    may_close = threading.Event()
 
     class SlowSocket(socket.socket):
         def recv(self, size: int, flags: int = 0, /) -> bytes:
@@ -349,7 +349,6 @@ def test_call_during_idle_close_is_executed_once(
             if may_close.is_set():
                 may_close.clear()
                 streams[0].sweep(now=time.monotonic() + 7200, interval=1.0)
-                has_reply.wait(STEP_TIMEOUT)
             return super().recv(size, flags)
 
     def create_slow_stream(sock: socket.socket, *args: Any) -> ThreadedServerStream:
@@ -366,9 +365,7 @@ def test_call_during_idle_close_is_executed_once(
             invoke(client, ECHO, arg)
         may_close.set()
         assert invoke(client, ECHO, b"once") == b"once"
-        assert len(streams) == 2  # the client has repeated the call over a new connection
-        has_reply.set()
-        wait_until(lambda: server.connections == 1)
+        wait_until(lambda: server.connections == 0)
         assert service.seen == [*earlier_calls, b"once"]
 
 
