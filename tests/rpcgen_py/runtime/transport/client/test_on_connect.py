@@ -190,7 +190,7 @@ def test_closing_during_reconnect_logs_no_retry(kind: str, monkeypatch: pytest.M
     with fake_server(answer_only_first) as address, subscribing(kind, address, SimpleQueue()):
         wait_until(lambda: len(xids) == 2)
     wait_until(lambda: set(threading.enumerate()) <= threads)
-    assert not warnings
+    assert len(warnings) == 1  # for the lost connection
 
 
 @pytest.mark.timed
