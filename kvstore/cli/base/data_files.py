@@ -8,6 +8,8 @@ includes its key's namespace unless that is the default namespace.
 
 **etcdctl get --write-out=json** prints one JSON object, with keys and values in base64. It may not
 fit in memory, so it is read in chunks.
+
+In both formats an unknown field is an error, since whoever wrote it expects it to have an effect.
 """
 
 from __future__ import annotations
@@ -134,21 +136,33 @@ class KeyFilter:
 FORMAT: Final = "kvctl export v1"
 
 
-class _Base64(msgspec.Struct, frozen=True):
+class _Base64(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     base64: bytes
 
 
-class _Line(msgspec.Struct, frozen=True):
-    """Any line. The first has a `format`, the last a `count`, and all others a key and a value."""
+class _Format(msgspec.Struct, frozen=True):
+    """The part of the first line that all versions of the format share."""
 
-    format: str | None = None
+    format: str = ""
+
+
+class _Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A line after the first. The last has a `count`, and all others a key and a value.
+
+    The fields after `namespace` describe the key in its old cluster, and are not imported.
+    """
+
     key: str | _Base64 | None = None
     value: str | _Base64 | None = None
     count: int | None = None
     namespace: str | _Base64 = ""
+    create_revision: object = None
+    mod_revision: object = None
+    key_version: object = None
+    lease: object = None
 
 
-class _Header(msgspec.Struct, frozen=True):
+class _Header(_Format, frozen=True, forbid_unknown_fields=True):
     """The first line, as JSON has it.
 
     `newest_revision` is set if the keys are those of an older `revision`. `policy` is a text, or
@@ -182,7 +196,7 @@ def json_lines(items: Iterable[NamespacedItem], header: dict[str, Any]) -> Itera
 def is_json_lines(line: bytes) -> bool:
     """Return whether `line` begins an export, in any version of the format."""
     try:
-        return (_DECODER.decode(line).format or "").startswith("kvctl export")
+        return msgspec.json.decode(line, type=_Format).format.startswith("kvctl export")
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return False
 
@@ -195,7 +209,7 @@ def is_export(head: bytes) -> bool:
 
 def _read_origin(first_line: bytes) -> Origin:
     """Parse the first line of an export. Raises `ImportFileError`."""
-    file_format = _DECODER.decode(first_line).format
+    file_format = msgspec.json.decode(first_line, type=_Format).format
     if file_format != FORMAT:
         raise ImportFileError(
             f"line 1: the format is {file_format!r}, but this kvctl reads {FORMAT!r}; "
@@ -225,7 +239,7 @@ def read_json_lines(file: BinaryIO) -> Iterator[KeyRecord]:
                 yield KeyRecord(key, value, location, namespace=_as_bytes(record.namespace))
                 continue
         except (msgspec.MsgspecError, UnicodeError) as error:
-            if not line.endswith(b"\n"):
+            if not (line.endswith(b"\n") or isinstance(error, msgspec.ValidationError)):
                 raise ImportFileError(
                     f"{location}: the file is cut off here; export the keys again"
                 ) from None
@@ -267,24 +281,43 @@ _KVS_ELEMENT: Final = re.compile(rb"[\s,]*(?:(\{[^{}]*\})|\])")
 """An element of the list or its end. Base64 contains no braces."""
 
 
-class _EtcdctlPair(msgspec.Struct, frozen=True):
+class _EtcdctlDump(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """etcd's `RangeResponse`. `count` is the number of keys in the range, whatever the limit."""
+
+    header: object = None
+    kvs: list[object] | None = None
+    more: bool = False
+    count: object = None
+
+
+class _EtcdctlPair(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An element of `kvs`. etcdctl omits empty fields."""
 
     key: bytes
-    value: bytes = b""
+    value: bytes | None = None
     lease: int = 0
+    create_revision: object = None
+    mod_revision: object = None
+    version: object = None
 
 
 def read_etcdctl_json(head: bytes, file: BinaryIO) -> Iterator[KeyRecord]:
     """Yield the records in the output of etcdctl. Raises `ImportFileError`."""
     decode = msgspec.json.Decoder(_EtcdctlPair).decode
+    number, has_values = 0, False
     for number, element in enumerate(_kvs_elements(head, file), 1):
         location = f"key {number} of kvs"
         try:
             pair = decode(element)
-        except msgspec.MsgspecError as error:
+        except (msgspec.MsgspecError, UnicodeError) as error:
             raise ImportFileError(f"{location}: invalid etcdctl record: {error}") from None
-        yield KeyRecord(pair.key, pair.value, location, has_lease=pair.lease != 0)
+        has_values |= pair.value is not None
+        yield KeyRecord(pair.key, pair.value or b"", location, has_lease=pair.lease != 0)
+    if number and not has_values:  # etcdctl prints the same if all values are empty
+        raise ImportFileError(
+            "no key has a value; run etcdctl get without --keys-only or, if all values really are "
+            """empty, pass the dump through jq '.kvs[].value = ""'"""
+        )
 
 
 def _kvs_elements(data: bytes, file: BinaryIO) -> Iterator[bytes]:
@@ -292,17 +325,18 @@ def _kvs_elements(data: bytes, file: BinaryIO) -> Iterator[bytes]:
     while (match := _KVS_START.search(data)) is None:
         chunk = file.read(_CHUNK_SIZE)
         if not chunk:
-            _check_end(data)  # without keys, there is no `kvs`
+            _check_complete(data)  # without keys, there is no `kvs`
             return
         data = _extend(data, chunk)
     position = match.end()
+    start = data[:position]
     while True:
         match = _KVS_ELEMENT.match(data, position)
         if match is None:
             data, position = _extend(data[position:], file.read(_CHUNK_SIZE)), 0
         elif match[1] is None:
-            # Only a few fields follow the list. Validate them as a separate object.
-            _check_end(b"{" + data[match.end() :].lstrip(b" \r\n\t,") + file.read(_CHUNK_SIZE))
+            # Only a few fields surround the list, so the dump is small without its elements.
+            _check_complete(start + b"]" + data[match.end() :] + file.read(_CHUNK_SIZE))
             return
         else:
             yield match[1]
@@ -317,9 +351,15 @@ def _extend(data: bytes, chunk: bytes) -> bytes:
     return data + chunk
 
 
-def _check_end(data: bytes) -> None:
-    """Raise `ImportFileError` unless `data` is a complete object."""
+def _check_complete(data: bytes) -> None:
+    """Raise `ImportFileError` unless `data`, a dump without its keys, stands for a whole range."""
     try:
-        msgspec.json.decode(data, type=dict)
-    except msgspec.MsgspecError:
+        dump = msgspec.json.decode(data, type=_EtcdctlDump)
+    except (msgspec.ValidationError, UnicodeError) as error:
+        raise ImportFileError(f"not the output of etcdctl get: {error}") from None
+    except msgspec.DecodeError:
         raise ImportFileError("the file is cut off") from None
+    if dump.more:
+        raise ImportFileError('keys are missing ("more": true); run etcdctl get without --limit')
+    if dump.count and dump.kvs is None:
+        raise ImportFileError("the dump has only a count; run etcdctl get without --count-only")

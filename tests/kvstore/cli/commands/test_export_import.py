@@ -35,7 +35,7 @@ from tests.kvstore.cli.scripted_server import (
     serving,
     status_fields,
 )
-from tests.kvstore.cluster import Cluster, Kvd, kvctl, run, started, within
+from tests.kvstore.cluster import Cluster, Kvd, kvctl, python, run, started, within
 from tests.support.environment.network_namespaces import command
 from tests.support.environment.ports import free_ports
 
@@ -116,29 +116,37 @@ def test_export_of_ten_thousand_keys(kvd: Kvd, tmp_path: Path) -> None:
     assert records[7] == item_fields
 
 
+INTERRUPTED_KVCTL = """
+import itertools, os, sys, time
+from kvstore.cli.commands.import_ import BulkPut
+from kvstore.entry_points import kvctl
+
+def run(self, store, batches, progress, put_all=BulkPut.run, signal_number=int(sys.argv.pop())):
+    put_all(self, store, itertools.islice(batches, 4), progress)
+    os.kill(os.getpid(), signal_number)
+    time.sleep(60)
+
+BulkPut.run = run
+sys.exit(kvctl())
+"""
+"""A kvctl that gets the signal in its last argument after four batches, which are 480 keys."""
+
+
 @pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGINT])
 def test_interrupted_import_can_be_resumed(
     kvd: Kvd, tmp_path: Path, signal_number: signal.Signals
 ) -> None:
     prefix = f"{signal_number.name}/"
-    lines = make_export_lines(prefix, 1000)
-    command_line = (command("kvctl"), f"--server={kvd.server}", "import", "-")
-    with started(*command_line, stdin=subprocess.PIPE) as process:
-        assert process.stdin is not None
-        process.stdin.write("".join(lines[:550]))
-        process.stdin.flush()
-        # 480 keys are 4 full batches of 120. kvctl buffers the rest until more arrive.
-        assert within(TIMEOUT, lambda: len(read_values(kvd.server, prefix)) == 480)
-        process.send_signal(signal_number)
-        errors = process.communicate(timeout=TIMEOUT)[1]
+    (file := tmp_path / "data").write_text("".join(make_export_lines(prefix, 1000)))
+    words = (f"--server={kvd.server}", "import", file, str(signal_number.value))
+    result = python(INTERRUPTED_KVCTL, *words)
+    assert result.returncode == -signal_number  # the exit status that shells expect
     if signal_number == signal.SIGINT:
-        assert process.returncode == -signal.SIGINT  # the exit status that shells expect
-        assert errors == (
+        assert result.stderr == (
             "kvctl: interrupted; imported 480 keys before that; run the same command again to "
             "import the rest\n"
         )
     before = read_revisions(kvd.server, prefix)
-    (file := tmp_path / "data").write_text("".join(lines))
     assert import_(kvd.server, file) == {"imported": 520, "unchanged": 480}
     after = read_revisions(kvd.server, prefix)
     assert len(after) == 1000
@@ -153,12 +161,26 @@ def test_damaged_file_is_not_imported(kvd: Kvd, tmp_path: Path) -> None:
     assert b"line 301: the file is cut off after this line" in result.stderr
     assert b"; nothing was imported\n" in result.stderr
     assert read_values(kvd.server, "cut/") == {}
-    # A pipe can be read only once, so everything before the damage is imported.
-    pipeline = started("sh", "-c", f"cat {file} | kvctl --server={kvd.server} import -")
-    with pipeline as process:
-        errors = process.communicate(timeout=TIMEOUT)[1]
-    assert "; imported 300 keys before that\n" in errors
-    assert len(read_values(kvd.server, "cut/")) == 300
+
+
+COMPLETE_PAIRS = ",".join(['{"key":"YQ==","value":"MQ=="}'] * 300)
+INCOMPLETE_INPUTS = {
+    "the file is cut off": "".join(make_export_lines("", 300)[:-1]),
+    "line 302: invalid export record: Object contains unknown field `Namespace`": "".join(
+        [*make_export_lines("", 300)[:-1], '{"key":"k","value":"","Namespace":"a"}\n{"count":301}']
+    ),
+    "without --limit": f'{{"header":{{}},"kvs":[{COMPLETE_PAIRS}],"more":true,"count":301}}',
+    "without --keys-only": '{"header":{},"kvs":[{"key":"YQ=="},{"key":"YQ=="}],"count":2}',
+}
+
+
+@pytest.mark.parametrize("cause", INCOMPLETE_INPUTS)
+def test_nothing_is_imported_from_incomplete_pipe(cause: str) -> None:
+    with serving({}) as (server, _):  # it would fail any call
+        result = kvctl("import", "-", server=server, stdin=INCOMPLETE_INPUTS[cause].encode())
+    assert result.returncode == 1
+    assert cause in result.stderr.decode()
+    assert result.stderr.endswith(b"; nothing was imported\n")
 
 
 def test_failed_import_reports_progress() -> None:
@@ -167,7 +189,7 @@ def test_failed_import_reports_progress() -> None:
     script = {"RANGE": range_result(), "TXN": [success, disk_full]}
     export = make_export(*((f"k{number:03}", "") for number in range(200)))
     with serving(script) as (server, scripted):
-        result = kvctl("import", "-", server=server, stdin=export + b"broken")
+        result = kvctl("import", "-", server=server, stdin=export)
     assert (result.returncode, result.stdout) == (3, b"")
     assert b"the disk is full; imported " in result.stderr
     assert b"run the same command again to import the rest" in result.stderr
@@ -391,6 +413,10 @@ def test_import_from_real_etcdctl(kvd: Kvd, etcdctl: list[str]) -> None:
     lease = run_etcdctl("lease", "grant", "300").split()[1].decode()
     run_etcdctl("put", "etcd/leased", "y", f"--lease={lease}")
     output = run_etcdctl("get", "--prefix", "", "--write-out=json")
+    for option in "--keys-only", "--limit=3":
+        partial_output = run_etcdctl("get", "--prefix", "", "--write-out=json", option)
+        result = kvctl("import", *words, server=kvd.server, stdin=partial_output)
+        assert f"without {option.partition('=')[0]}" in result.stderr.decode()
     assert import_(kvd.server, *words, stdin=output) == {"imported": 3, "left_out": 1}
     assert import_(kvd.server, *words, "--include-leased", stdin=output) == {
         "imported": 1,
@@ -424,8 +450,8 @@ def test_json_lines_round_trip(rows: list[tuple[bytes, bytes, bytes]]) -> None:
 def test_etcdctl_json_is_read(pairs: list[tuple[bytes, bytes]], indent: int | None) -> None:
     kvs = [
         {"key": base64.b64encode(key).decode(), "version": 1}
-        | ({"value": base64.b64encode(value).decode()} if value else {})
-        for key, value in pairs
+        | ({"value": base64.b64encode(value).decode()} if value or not number else {})
+        for number, (key, value) in enumerate(pairs)  # one value shows that none was left out
     ]
     output = {"header": {"revision": 4}} | ({"kvs": kvs, "count": len(kvs)} if kvs else {})
     text = json.dumps(output, indent=indent).encode()
@@ -462,6 +488,13 @@ INVALID_FILES = [
     ("x" * 200_000, "line 1: unknown format"),
     ('{"header":{},"kvs":[{"key":"%"}]}', "key 1 of kvs: invalid etcdctl record"),
     ('{"header":{},"kvs":[{"key":"YQ=="},', "the file is cut off"),
+    ('{"format":"kvctl export v1","namespace":"a"}\n', "unknown field `namespace`"),
+    (HEADER + '{"key":"k","value":"","ttl":30}', "unknown field `ttl`"),
+    (HEADER + '{"key":{"base64":"","hex":""},"value":""}\n', "unknown field `hex`"),
+    ('{"kvs":[{"key":"YQ==","Value":"MQ=="}]}', "unknown field `Value`"),
+    ('{"header":{},"deleted":1}', "not the output of etcdctl get"),
+    ('{"more":true,"kvs":[{"key":"YQ==","value":"MQ=="}]}', "without --limit"),
+    ('{"header":{},"count":5}', "without --count-only"),
 ]
 
 

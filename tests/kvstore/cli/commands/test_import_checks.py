@@ -99,7 +99,7 @@ def test_each_option_skips_only_its_own_check(kvd: Kvd) -> None:
         make_export(revision=8),
         make_export(revision=2, newest_revision=8),
         b'{"format":"kvctl export v1","revision":8}\n{"count":0}\n',  # a store with only locks
-        b'{\n "header": {\n  "revision": 8\n },\n "kvs": [{"key": "YQ==", "mod_revision": 2}]\n}',
+        b'{\n "header": {\n  "revision": 8\n },\n "kvs": [{"key": "YQ==", "value": "MQ=="}]\n}',
     ],
     ids=["export", "old revision", "no keys", "etcdctl"],
 )
