@@ -23,7 +23,7 @@ import msgspec
 from kvstore import lock_keys
 from kvstore.cli.base.output import format_key_count, item_as_json, print_message
 from kvstore.json_fields import as_json
-from kvstore.repair.saved_snapshot import MAGIC
+from kvstore.repair.saved_snapshot import MAGIC, SavedState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -205,6 +205,15 @@ def is_export(head: bytes) -> bool:
     """Return whether these bytes begin a file that `kvctl export` wrote."""
     # With a long policy, `head` is only a part of the first line.
     return head.startswith(b'{"format":"kvctl export') or is_json_lines(head.partition(b"\n")[0])
+
+
+def read_saved_state(file: BinaryIO) -> SavedState:
+    """Return the cluster and the revision of an export's keys, or no ids if it names none."""
+    try:
+        header = msgspec.json.decode(file.readline(MAX_LINE_BYTES), type=_Header)
+    except (msgspec.MsgspecError, UnicodeError):
+        header = _Header()
+    return {header.cluster_id} - {""}, header.revision or 0
 
 
 def _read_origin(first_line: bytes) -> Origin:

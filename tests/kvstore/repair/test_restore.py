@@ -67,7 +67,7 @@ def pieces(machine: StateMachine) -> Iterator[bytes]:
 @pytest.fixture
 def snapshot_file(tmp_path: Path) -> Path:
     path = tmp_path / "saved"
-    save(path, pieces(state_machine()), lambda size: None)
+    save(path, pieces(state_machine()), print)
     return path
 
 
@@ -92,7 +92,7 @@ def test_restore_warns_if_clock_is_behind(
 ) -> None:
     machine = state_machine()
     machine.store.skip_to(revision)
-    save(tmp_path / "saved", pieces(machine), lambda size: None)
+    save(tmp_path / "saved", pieces(machine), print)
     monkeypatch.setattr(time, "time", lambda: now)
     words = "-ojson", "snapshot", "restore", tmp_path / "saved", f"--dir={tmp_path}"
     result = run_in_process(PROGRAM.run, *words)
@@ -134,13 +134,13 @@ def test_restored_directories_have_new_identity(snapshot_file: Path, tmp_path: P
 def test_members_keep_ids_of_snapshot(tmp_path: Path) -> None:
     """Members at known addresses keep their ids, and those at new addresses get new ids."""
     snapshot_file, second_file = tmp_path / "saved", tmp_path / "again"
-    save(snapshot_file, pieces(state_machine()), lambda size: None)
+    save(snapshot_file, pieces(state_machine()), print)
     line = ("snapshot", "restore", str(snapshot_file), f"--dir={tmp_path}", "--members")
     assert kvctl(*line, "1@host1:1,2@host2:1,4@host3:1").returncode == 0
     vfs = OsVfs()
     identity = stored_identity(vfs, tmp_path / "node-4" / "wal")
     newest = SnapshotStore(vfs, tmp_path / "node-4" / "snapshots", identity).newest()
-    save(second_file, newest.pieces(), lambda size: None)
+    save(second_file, newest.pieces(), print)
     members = "host5:1,host3:1,6@host2:1,host1:1"
     line = (
         "snapshot",
@@ -170,7 +170,7 @@ def test_policy_is_restored_or_replaced(tmp_path: Path) -> None:
         policy_command,
     )
     snapshot_file, new = tmp_path / "saved", tmp_path / "new.toml"
-    save(snapshot_file, pieces(machine), lambda size: None)
+    save(snapshot_file, pieces(machine), print)
     new.write_text("# new rules")
     for name, words, rules in ("a", (), "# old rules"), ("b", (f"--policy={new}",), "# new rules"):
         result = kvctl(
@@ -235,7 +235,7 @@ def test_failed_save_keeps_old_file(tmp_path: Path) -> None:
         raise OSError(5, "the connection broke")
 
     with pytest.raises(OSError, match="broke"):
-        save(path, failing(), lambda size: None)
+        save(path, failing(), print)
     assert [(file.name, file.read_bytes()) for file in tmp_path.iterdir()] == [("saved", b"before")]
 
 
@@ -253,7 +253,7 @@ def save_large_state(path: Path) -> None:
     state = state_machine()
     for number in range(KEYS + 1, KEYS + 400):
         apply(state, put(b"k%d" % number, bytes(100_000)))
-    save(path, pieces(state), lambda size: None)
+    save(path, pieces(state), print)
 
 
 @pytest.mark.slow
@@ -457,7 +457,7 @@ def test_future_revision_is_rejected(tmp_path: Path) -> None:
 
 def test_interrupted_replace_keeps_old_file(tmp_path: Path) -> None:
     (path := tmp_path / "file").write_text("old")
-    with suppress(KeyboardInterrupt), replace_file(path) as file:
+    with suppress(KeyboardInterrupt), replace_file(path, lambda _: ({1}, 1), print) as file:
         file.write(b"new")
         raise KeyboardInterrupt
     assert path.read_text() == "old"
@@ -467,7 +467,7 @@ def test_interrupted_replace_keeps_old_file(tmp_path: Path) -> None:
 def test_replace_file_follows_symlink(tmp_path: Path) -> None:
     (target := tmp_path / "target").write_text("old")
     (link := tmp_path / "link").symlink_to(target)
-    with replace_file(link) as file:
+    with replace_file(link, lambda _: ({1}, 1), print) as file:
         file.write(b"new")
     assert link.is_symlink()
     assert target.read_text() == "new"
@@ -526,7 +526,7 @@ def test_replace_file_writes_to_pipe(tmp_path: Path) -> None:
     os.mkfifo(path := tmp_path / "pipe")
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
-        with replace_file(path) as file:
+        with replace_file(path, lambda _: ({1}, 1), print) as file:
             file.write(b"new")
         assert os.read(reader, 10) == b"new"
     finally:

@@ -28,7 +28,7 @@ EXPORT = b'{"format":"kvctl export 1"}\n'
 
 
 def save_snapshot(path: Path) -> None:
-    with replace_file(path) as file:
+    with replace_file(path, lambda _: ({1}, 1), print) as file:
         file.write(b"new")
 
 

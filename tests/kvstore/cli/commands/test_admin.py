@@ -19,7 +19,6 @@ from msgspec import structs
 
 from kvstore._generated import admin, kv
 from kvstore.cluster_key import make_key
-from kvstore.repair.saved_snapshot import MAGIC
 from rpcgen_py.runtime.programs import program
 from tests.kvstore.cli.scripted_server import HEADER, error, members_at, serving, status_fields
 from tests.kvstore.cluster import KEY_FILE, ROOT, Cluster, Kvd, kvctl, within
@@ -104,9 +103,9 @@ def test_wrong_cluster_key_is_rejected(cluster: Cluster, tmp_path: Path) -> None
 @pytest.mark.timed
 def test_snapshot_save(kvd: Kvd, tmp_path: Path) -> None:
     value = os.urandom(1_000_000)
-    assert kvctl("put", "large", server=kvd.server, stdin=value).returncode == 0
     path = tmp_path / "saved"
-    path.write_bytes(MAGIC + b"old")
+    kvd.ctl("snapshot", "save", str(path))
+    assert kvctl("put", "large", server=kvd.server, stdin=value).returncode == 0
     path.chmod(0o640)
     kvd.ctl("snapshot", "save", str(path))
     saved = path.read_bytes()
