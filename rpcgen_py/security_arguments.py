@@ -12,12 +12,12 @@ All our commands share them.
 from __future__ import annotations
 
 import argparse
-import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from _sunrpc_stdlib.cmdline.argument_parser import add_option
 from _sunrpc_stdlib.cmdline.argument_types import flag
+from _sunrpc_stdlib.cmdline.variables import check_variable, environment_default
 from rpcgen_py.runtime.tls import TlsOptions
 
 if TYPE_CHECKING:
@@ -117,16 +117,12 @@ def add_client_tls(parser: argparse.ArgumentParser, env_prefix: str) -> None:
 
     Their defaults are environment variables such as CALC_TLS_CA, where `env_prefix` is CALC.
     """
-
-    def default(name: str) -> str:
-        return os.environ.get(f"{env_prefix}_{name}", "")
-
     parser.add_argument(
         "--tls",
         action=_StoreTrue,
         nargs=0,
         type=partial(flag, f"{env_prefix}_TLS"),
-        default=default("TLS") or False,
+        default=environment_default(f"{env_prefix}_TLS") or False,
         help="encrypt the connection, or fail if the server has no TLS; the other --tls options "
         f"imply it (default: ${env_prefix}_TLS)",
     )
@@ -136,23 +132,23 @@ def add_client_tls(parser: argparse.ArgumentParser, env_prefix: str) -> None:
         ("key", "FILE", "the key of your certificate, if it is not in the same file"),
         ("server-name", "NAME", "name to expect in the server's certificate, if not HOST"),
     ):
-        variable = f"TLS_{option.upper().replace('-', '_')}"
+        variable = f"{env_prefix}_TLS_{option.upper().replace('-', '_')}"
         parser.add_argument(
             f"--tls-{option}",
             action=_StoreNonempty,
             metavar=metavar,
-            default=default(variable),
-            help=f"{text} (default: ${env_prefix}_{variable})",
+            default=environment_default(variable, ""),
+            help=f"{text} (default: ${variable})",
         )
 
 
 def client_tls(options: argparse.Namespace) -> TlsOptions | None:
-    """Return the TLS options of a client, or None if it uses no TLS."""
+    """Return the TLS options of a client, or None if it uses no TLS. Raises `VariableError`."""
     tls = TlsOptions(
-        ca=options.tls_ca,
-        cert=options.tls_cert,
-        key=options.tls_key,
-        server_name=options.tls_server_name,
+        ca=check_variable(options.tls_ca),
+        cert=check_variable(options.tls_cert),
+        key=check_variable(options.tls_key),
+        server_name=check_variable(options.tls_server_name),
     )
     return tls if options.tls or tls != TlsOptions() else None
 

@@ -11,6 +11,7 @@ import sys
 from argparse import ArgumentTypeError
 from typing import TYPE_CHECKING, Final
 
+from _sunrpc_stdlib.cmdline.variables import check_variable
 from _sunrpc_stdlib.guards.probes import exists, is_file
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ _MAX_INTEGER: Final = 1 << 62
 
 def seconds(text: str) -> float:
     """Parse a duration into seconds: `5`, `5s`, `200ms`, `1.5m`, `2h` or `7d`."""
-    duration = _parse_quantity(text, _TIMES)
+    duration = _parse_quantity(check_variable(text), _TIMES)
     if not 0 < duration <= _MAX_SECONDS:
         raise ArgumentTypeError(
             f"{text!r} is not a time above 0, up to 285 years; write seconds, or use one of the "
@@ -115,7 +116,7 @@ def output_path(text: str) -> Path:
 
 def flag(variable: str, text: str) -> bool:
     """Parse `text`, the value of an environment variable that turns something on or off."""
-    if text.lower() not in _TRUE | _FALSE:
+    if check_variable(text).lower() not in _TRUE | _FALSE:
         raise ArgumentTypeError(f"{variable}={text}: use true or false")
     return text.lower() in _TRUE
 

@@ -79,36 +79,53 @@ static uint64_t parse_duration(const char *text)
     return number > 0 && number < 1e18 ? MAX(number, 1) : 0;
 }
 
-/* Fill in the unset options, as kvstore.connect does. */
+/* Return a variable, or NULL. A file with Windows line ends leaves a carriage return in the value, which
+   would select another namespace, for example. That sets the store's error, without the value. */
+static const char *read_variable(kv_store *store, const char *name)
+{
+    const char *value = getenv(name);
+    if (value == NULL || strchr(value, '\r') == NULL)
+        return value;
+    store_fail(store, KV_INVALID, "%s contains a carriage return; save the file that sets it with Unix "
+               "line ends (LF), not those of Windows (CRLF)", name);
+    return NULL;
+}
+
+/* Fill in the unset options, as kvstore.connect does. Only the variables that are needed are read. */
 static int read_variables(kv_store *store, kv_store_options *options, char user[LOGIN_MAX + 2])
 {
-    const char *timeout = getenv("KVCTL_TIMEOUT"), *auth = getenv("KVCTL_AUTH");
-    const char *account = getenv("KVCTL_USER"), *password = getenv("KVCTL_PASSWORD");
-    if (!options->timeout_ms && is_set(timeout) && !(options->timeout_ms = parse_duration(timeout)))
+    const char *timeout = options->timeout_ms ? NULL : read_variable(store, "KVCTL_TIMEOUT");
+    if (is_set(timeout) && !(options->timeout_ms = parse_duration(timeout)))
         return store_fail(store, KV_INVALID, "KVCTL_TIMEOUT=%s: write a time such as 500ms or 30s", timeout);
+    const char *auth = read_variable(store, "KVCTL_AUTH");
     if (is_set(auth) && find_word(auth, (const char *[]) {"none", "sys", NULL}) < 0)
         return store_fail(store, KV_INVALID, "KVCTL_AUTH=%s: the C library has no Kerberos; unset it", auth);
     if (options->name_space == NULL)
-        options->name_space = getenv("KVCTL_NAMESPACE");
+        options->name_space = read_variable(store, "KVCTL_NAMESPACE");
 
+    bool needs_account = options->user == NULL || (is_set(options->user) && options->password == NULL);
+    const char *account = needs_account ? read_variable(store, "KVCTL_USER") : NULL;
     const char *colon = account ? account + strcspn(account, ":") : NULL; /* as in NAME:PASSWORD */
     snprintf(user, LOGIN_MAX + 2, "%.*s", (int) (colon ? colon - account : 0), account ? account : "");
     if (options->user == NULL)
         options->user = user;
     if (options->password == NULL && is_set(options->user) && (!*user || !strcmp(user, options->user)))
-        options->password = is_set(colon) && is_set(colon + 1) ? colon + 1 : password;
+        options->password =
+            is_set(colon) && is_set(colon + 1) ? colon + 1 : read_variable(store, "KVCTL_PASSWORD");
 
-    if (wants_tls(options))
-        return KV_OK;
-    const char *tls = getenv("KVCTL_TLS");
-    const char *const words[] = {"false", "true", "0", "1", "no", "yes", "off", "on", "", NULL};
-    int position = find_word(tls ? tls : "", words);
-    options->use_tls = position % 2 == 1;
-    options->tls_ca = getenv("KVCTL_TLS_CA");
-    options->tls_cert = getenv("KVCTL_TLS_CERT");
-    options->tls_key = getenv("KVCTL_TLS_KEY");
-    options->tls_server_name = getenv("KVCTL_TLS_SERVER_NAME");
-    return position >= 0 ? KV_OK : store_fail(store, KV_INVALID, "KVCTL_TLS=%s: use true or false", tls);
+    if (!wants_tls(options)) {
+        const char *tls = read_variable(store, "KVCTL_TLS");
+        const char *const words[] = {"false", "true", "0", "1", "no", "yes", "off", "on", "", NULL};
+        int position = find_word(tls ? tls : "", words);
+        if (position < 0)
+            return store_fail(store, KV_INVALID, "KVCTL_TLS=%s: use true or false", tls);
+        options->use_tls = position % 2 == 1;
+        options->tls_ca = read_variable(store, "KVCTL_TLS_CA");
+        options->tls_cert = read_variable(store, "KVCTL_TLS_CERT");
+        options->tls_key = read_variable(store, "KVCTL_TLS_KEY");
+        options->tls_server_name = read_variable(store, "KVCTL_TLS_SERVER_NAME");
+    }
+    return is_set(store->error) ? KV_INVALID : KV_OK;
 }
 
 /* ------------------------------------------------------------------------------- options */
@@ -164,9 +181,10 @@ static int configure(kv_store *store, const char *servers, const kv_store_option
         else if (((const char *) given)[i] != 0)
             return store_fail(store, KV_INVALID, "an option is newer than this library; upgrade that");
     }
-    int code = servers ? KV_OK : read_variables(store, &options, user);
-    if (servers == NULL && !is_set(servers = getenv("KVCTL_SERVER")))
+    bool uses_variables = servers == NULL;
+    if (uses_variables && !is_set(servers = read_variable(store, "KVCTL_SERVER")))
         servers = "localhost:9001";
+    int code = uses_variables ? read_variables(store, &options, user) : KV_OK;
     if (code || (code = add_servers(store, servers)) || (code = copy_texts(store, &options)) ||
         (code = check_account(store, &options)) ||
         (wants_tls(&options) && (code = tls_load(&store->security, store->error))))

@@ -8,6 +8,7 @@ from argparse import SUPPRESS, ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from _sunrpc_stdlib.cmdline import OneLineErrorParser, did_you_mean, flag
+from _sunrpc_stdlib.cmdline.variables import read_variable
 from kvstore.config import KVD_PREFIX
 
 if TYPE_CHECKING:
@@ -49,8 +50,10 @@ class EnvironmentParser(OneLineErrorParser):
         }
         words: list[str] = []
         variables: dict[str, str] = {}
+        uses_etcd = "engine" in explicit or "KVD_ENGINE" in os.environ
         for name, value in sorted(os.environ.items()):
-            if not name.startswith(KVD_PREFIX):
+            # The image sets KVD_DATA_DIR for all nodes, even for those that store nothing.
+            if not name.startswith(KVD_PREFIX) or (uses_etcd and name == "KVD_DATA_DIR"):
                 continue
             action = options.get(name)
             if _LINK.match(f"{name}={value}"):
@@ -59,7 +62,7 @@ class EnvironmentParser(OneLineErrorParser):
                     self.warnings += (f"{name}={value}: {_LINK_IGNORED}",)
             elif action is None:
                 self.warnings += (f"unknown variable {name} is ignored{self._hint(name, options)}",)
-            elif action.dest not in explicit and (values := self._values(action, name, value)):
+            elif action.dest not in explicit and (values := self._values(action, name)):
                 words += [f"{action.option_strings[0]}={value}" for value in values]
                 variables[action.option_strings[0]] = name
         self.variables = variables
@@ -78,18 +81,18 @@ class EnvironmentParser(OneLineErrorParser):
                     help=SUPPRESS,
                 )
 
-    def _values(self, action: Action, name: str, value: str) -> list[str]:
+    def _values(self, action: Action, name: str) -> list[str]:
         """Return the values for `action` in the variable `name`."""
+        try:
+            if (value := read_variable(name)) and action.nargs == 0:
+                return ["true" if flag(name, value) else "false"]
+        except ArgumentTypeError as error:
+            self.error(str(error))
         if not value:
             # By accident, this would turn TLS off, or start an empty cluster.
             if action.metavar in {"FILE", "DIR"} or action.dest in {"peers", "engine"}:
                 self.error(f"{name} is empty; give it a value, or unset it")
             return []
-        if action.nargs == 0:
-            try:
-                return ["true" if flag(name, value) else "false"]
-            except ArgumentTypeError as error:
-                self.error(str(error))
         return [word.strip() for word in value.split(",")] if action.dest == "listen" else [value]
 
     def _hint(self, name: str, options: Mapping[str, Action]) -> str:

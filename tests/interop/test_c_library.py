@@ -186,6 +186,27 @@ def test_invalid_settings(driver: Path, name: str, value: str, problem: str) -> 
     assert re.search(problem, open_error(driver, None, **{name: value}))
 
 
+TLS_VARIABLES = ("TLS", "TLS_CA", "TLS_CERT", "TLS_KEY", "TLS_SERVER_NAME")
+
+
+@pytest.mark.parametrize(
+    "name", ["SERVER", "TIMEOUT", "AUTH", "NAMESPACE", "USER", "PASSWORD", *TLS_VARIABLES]
+)
+def test_variable_with_windows_line_end_is_refused(driver: Path, name: str) -> None:
+    error = open_error(driver, None, **{"KVCTL_USER": "app", f"KVCTL_{name}": "app:secret\r"})
+    assert error.startswith(f"KVCTL_{name} contains a carriage return; save the file")
+    assert "secret" not in error
+
+
+def test_unused_variable_may_have_windows_line_end(driver: Path) -> None:
+    for settings in (
+        {"KVCTL_PASSWORD": "x\r", "KVCTL_WATCH_VALUE": "x\r"},
+        {"KVCTL_NAMESPACE": "x\r", "name_space": "chosen"},
+        {"KVCTL_USER": "x\r", "KVCTL_PASSWORD": "x\r", "user": "app", "password": "x"},
+    ):
+        assert open_error(driver, None, **settings) == ""
+
+
 def test_variables_apply_only_without_servers(driver: Path) -> None:
     assert open_error(driver, "h:1", KVCTL_TIMEOUT="bad", KVCTL_USER="app") == ""
 

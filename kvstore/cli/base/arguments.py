@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NoReturn, Self
 
 from _sunrpc_stdlib.cmdline import OneLineErrorParser, add_option, digits_in, output_path, seconds
+from _sunrpc_stdlib.cmdline.variables import check_variable, environment_default
 from kvstore.cli import DEFAULT_SERVER
 from kvstore.cli.base.exit_codes import ExitCode, convert_os_errors
 from kvstore.errors import InvalidRequestError
@@ -166,7 +167,7 @@ class OneOf:
 
     def __call__(self, text: str) -> str:
         """Return the choice that `text` names, or raise `argparse.ArgumentTypeError`."""
-        text = self._abbreviations.get(text, text)
+        text = self._abbreviations.get(check_variable(text), text)
         if text not in self.choices:
             *others, last = self.choices
             raise argparse.ArgumentTypeError(f"{text!r} is not {', '.join(others)} or {last}")
@@ -193,30 +194,6 @@ def lease_id(text: str) -> int:
     if not (0 < len(digits) <= 16 and all(c in "0123456789abcdefABCDEF" for c in digits)):
         raise argparse.ArgumentTypeError(f"{text!r} is not a lease id: up to 16 hex digits")
     return int(digits, 16)
-
-
-class EnvironmentDefault(str):
-    """A value from the environment. Errors quote it with the name of its variable."""
-
-    __slots__ = ("_variable",)
-
-    _variable: str
-
-    def __new__(cls, text: str, variable: str) -> Self:
-        """Create the default `text`, which is the value of `variable`."""
-        default = super().__new__(cls, text)
-        default._variable = variable
-        return default
-
-    def __repr__(self) -> str:
-        """Return the text and the variable, because the command line does not show either."""
-        return f"{super().__repr__()} from {self._variable}"
-
-
-def environment_default(variable: str, default: str | float | None) -> str | float | None:
-    """Return the value of an environment variable, or `default` if it is unset or empty."""
-    text = os.environ.get(variable)
-    return EnvironmentDefault(text, variable) if text else default
 
 
 def reject_empty_variable(variable: str, option: str) -> None:
@@ -300,7 +277,7 @@ def add_general_options(parser: CommandParser, *, top_level: bool) -> None:
         "log in with an account of the policy, which needs TLS except on loopback or a Unix "
         "socket; without a password, kvctl asks for it (default: $KVCTL_USER)",
         non_empty,
-        default=environment_default("KVCTL_USER", None),
+        default=environment_default("KVCTL_USER"),
     )
     add_option(
         target,
@@ -308,21 +285,21 @@ def add_general_options(parser: CommandParser, *, top_level: bool) -> None:
         "password for --user; prefer the variable, because other users can see your command "
         "line (default: $KVCTL_PASSWORD)",
         non_empty,
-        default=environment_default("KVCTL_PASSWORD", None),
+        default=environment_default("KVCTL_PASSWORD"),
     )
     add_option(
         target,
         "--server, --endpoints=HOST:PORT,...",
         "nodes to try in order; a missing port is looked up in rpcbind; unix:///PATH works "
         f"too (default: $KVCTL_SERVER, else {DEFAULT_SERVER})",
-        default=environment_default("KVCTL_SERVER", None),
+        default=environment_default("KVCTL_SERVER"),
     )
     add_option(
         target,
         "--timeout, --command-timeout=TIME",
         f"time until kvctl gives up (default: $KVCTL_TIMEOUT, else {DEFAULT_TIMEOUT:g}s)",
         seconds,
-        default=environment_default("KVCTL_TIMEOUT", None),
+        default=environment_default("KVCTL_TIMEOUT"),
     )
     add_option(
         target,
@@ -339,7 +316,7 @@ def add_general_options(parser: CommandParser, *, top_level: bool) -> None:
         target,
         "--namespace=NAME",
         "use only the keys of this namespace (default: $KVCTL_NAMESPACE)",
-        default=environment_default("KVCTL_NAMESPACE", None),
+        default=environment_default("KVCTL_NAMESPACE"),
     )
     add_option(
         target,
@@ -368,7 +345,7 @@ def add_consistency_option(parser: CommandParser) -> None:
     parser.add_argument(
         "--consistency",
         type=OneOf(*CONSISTENCIES, l="linearizable", s="serializable"),
-        default=environment_default("KVCTL_CONSISTENCY", None),
+        default=environment_default("KVCTL_CONSISTENCY"),
         metavar="|".join(CONSISTENCIES),
         help="how fresh the result must be. linearizable: the newest data; lease: the same, if the "
         "nodes' clocks run at nearly the same rate; serializable: the state of the node that "

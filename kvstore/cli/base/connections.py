@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from _sunrpc_stdlib.cmdline import add_option
+from _sunrpc_stdlib.cmdline.variables import check_variable, read_variable
 from kvstore.cli.base.exit_codes import ExitCode, describe_error, exit_code_for
 from kvstore.cli.base.output import print_message
 from kvstore.errors import InvalidRequestError, KvError, NodeUnreachableError, PermissionDeniedError
@@ -128,7 +129,7 @@ def connect_arguments(options: argparse.Namespace) -> Options:
     user, password = _read_account(options)
     return {
         "timeout": options.timeout,
-        "namespace": os.fsencode(options.namespace or ""),
+        "namespace": os.fsencode(check_variable(options.namespace)),
         "auth": None if options.auth == "none" else options.auth,
         "tls": client_tls(options),
         "user": user,
@@ -145,7 +146,7 @@ def _read_account(options: argparse.Namespace) -> tuple[str | None, str | None]:
         if options.password not in {None, os.environ.get("KVCTL_PASSWORD")}:
             raise InvalidRequestError("--password needs --user; name the account")
         return None, None
-    user, _, password = options.user.partition(":")
+    user, _, password = check_variable(options.user).partition(":")
     if not (password or options.password):
         if _has_terminal():
             from getpass import getpass
@@ -154,7 +155,7 @@ def _read_account(options: argparse.Namespace) -> tuple[str | None, str | None]:
                 options.password = getpass(f"Password for {user}: ")
         if not options.password:
             raise InvalidRequestError(f"--user={user}: the password is missing; set KVCTL_PASSWORD")
-    return user, password or options.password
+    return user, password or check_variable(options.password)
 
 
 def _has_terminal() -> bool:
@@ -210,7 +211,9 @@ def _read_cluster_key(options: argparse.Namespace) -> bytes:
 
     from kvstore.cluster_key import ClusterKeyError, default_key_file, read_key
 
-    path = Path(options.cluster_key_file) if options.cluster_key_file else default_key_file()
+    if not (name := check_variable(options.cluster_key_file)):
+        read_variable("XDG_STATE_HOME")  # which selects the default
+    path = Path(name) if name else default_key_file()
     if path is None:
         raise PermissionDeniedError(
             "this command needs the cluster key; pass the key file with --cluster-key-file"
@@ -233,7 +236,7 @@ def resolve_servers(options: argparse.Namespace, *, keep_all: bool = False) -> l
     them without a port instead, so that opening their store fails. Raises
     `InvalidRequestError`, `NodeUnreachableError`.
     """
-    servers = [text.strip() for text in options.server.split(",") if text.strip()]
+    servers = [text.strip() for text in check_variable(options.server).split(",") if text.strip()]
     if not servers:
         raise InvalidRequestError("--server is empty; name a node, such as localhost:9001")
     if any("@" in text and not text.startswith("unix://") for text in servers):

@@ -9,7 +9,8 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from _sunrpc_stdlib.cmdline import add_option, cell, seconds, seconds_or_zero
-from kvstore.cli.base.arguments import environment_default, lease_id
+from _sunrpc_stdlib.cmdline.variables import environment_default
+from kvstore.cli.base.arguments import lease_id
 from kvstore.cli.base.connections import open_store, open_store_as_operator
 from kvstore.cli.base.exit_codes import ExitCode, interruptible, print_failure
 from kvstore.cli.base.output import (

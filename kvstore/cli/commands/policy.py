@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from _sunrpc_stdlib.cmdline import add_option, cell
+from _sunrpc_stdlib.cmdline.variables import check_variable
 from kvstore.cli.base.arguments import OneOf
 from kvstore.cli.base.connections import open_admin, open_admin_as_user
 from kvstore.cli.base.data_files import ImportFileError, PolicyStatus, read_file
@@ -229,7 +230,7 @@ def run_policy_test(options: argparse.Namespace) -> ExitCode:
         raise InvalidRequestError(f"{operation.value} takes no key; leave out {options.key!r}")
     identity = _caller_identity(options.who, options.host)
     keys = ALL_KEYS if options.key is None else single_key_range(os.fsencode(options.key))
-    namespace = os.fsencode(options.namespace or "")
+    namespace = os.fsencode(check_variable(options.namespace))
     with open_admin(options) as node:
         policy = node.policy()
     reason = "" if policy.revision else _NO_POLICY
