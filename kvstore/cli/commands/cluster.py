@@ -12,6 +12,7 @@ from textwrap import fill
 from typing import TYPE_CHECKING, Any, Final
 
 from _sunrpc_stdlib.cmdline import add_option, digits_in, output_path
+from _sunrpc_stdlib.cmdline.variables import check_variable, read_variable
 from kvstore.cli.base.arguments import (
     add_yes_option,
     checked_output_path,
@@ -191,7 +192,7 @@ def _print_exports(servers: str, directory: Path, files: dict[str, Any]) -> None
 
 def _directory(options: argparse.Namespace) -> ClusterDirectory:
     variable = _directory_variable()
-    if options.dir is None and (text := os.environ.get(variable)):
+    if options.dir is None and (text := read_variable(variable)):
         checked_output_path(variable, text)
     return ClusterDirectory(options.dir or options.default_dir)
 
@@ -202,7 +203,8 @@ def _directory_variable() -> str:
 
 
 def _key_file(options: argparse.Namespace) -> Path | None:
-    file = options.cluster_key_file
+    if not (file := check_variable(options.cluster_key_file)):
+        read_variable("XDG_STATE_HOME")  # which selects the default
     return checked_output_path("--cluster-key-file", file) if file else None
 
 
