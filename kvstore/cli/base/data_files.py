@@ -237,7 +237,7 @@ def read_json_lines(file: BinaryIO) -> Iterator[KeyRecord]:
     """Yield the records of an export after the first line. Raises `ImportFileError`."""
     count: int | None = None
     number = 1
-    for number, line in _read_numbered_lines(file):
+    for key_count, (number, line) in enumerate(_read_numbered_lines(file)):
         location = f"line {number}"
         if count is not None:
             raise ImportFileError(f"{location}: there is text after the last line of the export")
@@ -256,10 +256,9 @@ def read_json_lines(file: BinaryIO) -> Iterator[KeyRecord]:
         count = record.count
         if count is None:
             raise ImportFileError(f"{location}: the key or the value is missing")
-        # The first line and this one have no keys.
-        if count != number - 2:
+        if count != key_count:
             raise ImportFileError(
-                f"{location}: the export had {count} keys, but {number - 2} are here"
+                f"{location}: the export had {count} keys, but {key_count} are here"
             )
     if count is None:
         raise ImportFileError(
@@ -268,11 +267,12 @@ def read_json_lines(file: BinaryIO) -> Iterator[KeyRecord]:
 
 
 def _read_numbered_lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """Yield the remaining lines with their line numbers, starting at 2."""
+    """Yield the remaining lines that are not blank, with their line numbers, starting at 2."""
     for number, line in enumerate(iter(lambda: file.readline(MAX_LINE_BYTES + 1), b""), 2):
         if len(line) > MAX_LINE_BYTES:
             raise ImportFileError(f"line {number}: longer than {MAX_LINE_BYTES} bytes")
-        yield number, line
+        if not line.isspace():
+            yield number, line
 
 
 def _as_bytes(text: str | _Base64) -> bytes:
@@ -367,7 +367,7 @@ def _check_complete(data: bytes) -> None:
     except (msgspec.ValidationError, UnicodeError) as error:
         raise ImportFileError(f"not the output of etcdctl get: {error}") from None
     except msgspec.DecodeError:
-        raise ImportFileError("the file is cut off") from None
+        raise ImportFileError("the file is cut off, or is not valid JSON") from None
     if dump.more:
         raise ImportFileError('keys are missing ("more": true); run etcdctl get without --limit')
     if dump.count and dump.kvs is None:

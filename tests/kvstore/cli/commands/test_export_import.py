@@ -471,6 +471,13 @@ def test_truncated_file_is_rejected() -> None:
 
 HEADER = '{"format":"kvctl export v1"}\n'
 
+
+def test_blank_lines_are_skipped() -> None:
+    assert read(f'{HEADER} \n{{"key":"k","value":""}}\n{{"count":1}}\r\n\r\n'.encode()) == [
+        (b"k", b"")
+    ]
+
+
 INVALID_FILES = [
     ("", "the file is empty"),
     ("hello\n", "line 1: unknown format"),
