@@ -15,7 +15,8 @@ def write_files(directory: Path) -> None:
     ipc.mkdir()
     with (
         # A fixed boot id makes the file the same on every host.
-        patch("ipc_suite.storage.mapped_database._boot_id", return_value=1),
+        patch("ipc_suite.storage.mapped_database.boot_id", return_value=1),
+        patch("ipc_suite.storage.record_file.boot_id", return_value=1),
         RecordFile(ipc / "records", records=1, size=32) as records,
         MappedDatabase(ipc / "database", size=1) as database,
     ):
