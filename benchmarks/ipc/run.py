@@ -16,8 +16,7 @@ from benchmarks.ipc import locks, messages, storage
 from benchmarks.ipc.comparison import WALL, Comparison, is_installed
 from benchmarks.peers import find_versions
 from benchmarks.report import Section
-from ipc_suite.base.named_object import clean
-from ipc_suite.cli.child_processes import unique_name
+from ipc_suite.cli.child_processes import scratch_name
 
 # name of the figure → its row
 FIGURES = {
@@ -33,22 +32,21 @@ FIGURES = {
 
 def run(*, quick: bool) -> Section:
     """Run all comparisons. Needs two idle cores."""
-    name = unique_name("bench-ipc")
-    try:
+    with (
+        scratch_name("bench-ipc") as name,
         # In memory, so that the disk does not matter.
-        with tempfile.TemporaryDirectory(prefix="bench-ipc-", dir="/dev/shm") as scratch:
-            directory = Path(scratch)
-            comparisons = [
-                *messages.run(name, quick=quick),
-                *locks.run(name, directory, quick=quick),
-                *storage.run(directory, quick=quick),
-            ]
-            if is_installed("sysv_ipc"):
-                comparisons.append(blur(directory, quick=quick))
-            else:
-                print("blur: left out; run: pip install sysv_ipc", file=sys.stderr)
-    finally:
-        clean(f"{name}*")
+        tempfile.TemporaryDirectory(prefix="bench-ipc-", dir="/dev/shm") as scratch,
+    ):
+        directory = Path(scratch)
+        comparisons = [
+            *messages.run(name, quick=quick),
+            *locks.run(name, directory, quick=quick),
+            *storage.run(directory, quick=quick),
+        ]
+        if is_installed("sysv_ipc"):
+            comparisons.append(blur(directory, quick=quick))
+        else:
+            print("blur: left out; run: pip install sysv_ipc", file=sys.stderr)
     rows = [comparison.row for comparison in comparisons]
     ratios = {comparison.name: comparison.ratio for comparison in comparisons}
     figures = {figure: ratios[row] for figure, row in FIGURES.items()}

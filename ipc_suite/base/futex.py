@@ -1,6 +1,7 @@
 """Sleeping until another process changes a word of shared memory (futex(2)).
 
-The kernel keeps no state for a sleeper, so a killed one does not block others.
+The kernel keeps no state for a sleeper, so a killed one does not block others. A robust mutex is
+such a word, too: it holds the id of its holder's thread, and the kernel marks it if that one dies.
 """
 
 from __future__ import annotations
@@ -15,6 +16,13 @@ from typing import Final
 
 Word = ctypes.c_uint32
 """A word in shared memory: `Word.from_buffer(memory, offset)`. The offset is a multiple of 4."""
+
+LOCK_SIZE: Final = 64
+"""Size in bytes of a lock in shared memory: the mutex, the PID namespace, and `owner_died`."""
+
+OWNER_DIED: Final = 1 << 30
+_HAS_WAITERS: Final = 1 << 31
+_MUTEX_WORD: Final = 0 if hasattr(ctypes.CDLL(None), "gnu_get_libc_version") else 1  # else musl
 
 
 def _syscall_number() -> int:
@@ -56,6 +64,14 @@ def wake(word: Word, count: int = 1) -> int:
     if woken < 0:
         _check_errno()
     return woken
+
+
+def lock_holder(lock: memoryview) -> int:
+    """Return the id of the thread that holds a lock, or 0, without acquiring it.
+
+    Return `OWNER_DIED` from the death of a holder until another one releases the lock normally.
+    """
+    return OWNER_DIED if lock[LOCK_SIZE - 1] else lock.cast("I")[_MUTEX_WORD] & ~_HAS_WAITERS
 
 
 def _check_errno() -> None:

@@ -30,10 +30,18 @@ if TYPE_CHECKING:
 _INTERRUPTS: Final = {signal.SIGINT, signal.SIGTERM}
 
 
-def unique_name(command: str) -> str:
-    """Return a name for this run's objects, after removing leftovers from killed runs."""
-    clean(f"{command}-*")
-    return f"{command}-{os.getpid()}"
+@contextmanager
+def scratch_name(command: str) -> Iterator[str]:
+    """Yield a name or prefix for this run's objects. Close them before the block ends.
+
+    They are then removed with their data. If the run is killed, the next one removes them.
+    """
+    prefix = f"ipc_suite-{command}-"  # must not match the names of the user's own objects
+    clean(f"{prefix}*", persistent=True)
+    try:
+        yield f"{prefix}{os.getpid()}"
+    finally:
+        clean(f"{prefix}*", persistent=True)
 
 
 def run_processes(

@@ -14,11 +14,12 @@ from itertools import cycle
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from _sunrpc_stdlib.guards.options import check_flag
+from ipc_suite.base.futex import LOCK_SIZE
 from ipc_suite.base.lock_context import AsyncBlocks, FairLockContext, calling_frame
 from ipc_suite.base.named_object import NamedObject, display_name
 from ipc_suite.base.pickling import PickledByName
 from ipc_suite.errors import IpcTimeout
-from ipc_suite.locks.mutex import LOCK_SIZE, RobustLock, acquire_timeout, held_locks
+from ipc_suite.locks.mutex import RobustLock, acquire_timeout, held_locks
 from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
 
 if TYPE_CHECKING:
@@ -52,15 +53,12 @@ class ReadWriteLock(PickledByName):
         self, name: str, *, mode: int = 0o600, owner: int | None = None, persistent: bool = False
     ) -> None:
         check_flag("persistent", persistent)
-        with NamedObject.opening("rwlock", name, QUEUE_SIZE + 1, mode=mode, owner=owner) as shared:
-            self._death_flag = death_flag = shared.memory[QUEUE_SIZE:]
-
-            def on_death(tag: int) -> None:
-                if tag == _WRITE:
-                    death_flag[0] = 1
-
-            self._name = f"rwlock {name}"
-            self._queue = WaitQueue(shared, _admit, on_death, name=self._name)
+        self._name, size = f"rwlock {name}", QUEUE_SIZE + LOCK_SIZE
+        with NamedObject.opening("rwlock", name, size, mode=mode, owner=owner) as shared:
+            self._queue = WaitQueue(shared, _admit, name=self._name)
+            # The queue already excludes others. A writer holds this only so that its death shows.
+            self._writer = RobustLock(shared, QUEUE_SIZE, name=self._name)
+            shared.keep_deaths(QUEUE_SIZE)
         if persistent:
             shared.persist()
         self._shared = shared
@@ -73,7 +71,7 @@ class ReadWriteLock(PickledByName):
         Check it while you hold the lock. It stays true until a writer's `with` block ends without
         an exception.
         """
-        return bool(self._death_flag[0])
+        return self._writer.owner_died
 
     def read_lock(self, timeout: float | None = None) -> FairLockContext[Self]:
         """Hold the lock to read. Raises `IpcTimeout` after `timeout` seconds."""
@@ -85,6 +83,7 @@ class ReadWriteLock(PickledByName):
 
     def close(self) -> None:
         """Stop using the lock. Safe to call more than once."""
+        self._writer.detach()
         self._queue.close()
         self._shared.close()
 
@@ -95,13 +94,7 @@ class ReadWriteLock(PickledByName):
 
     async def _hold_async(self, tag: int, timeout: float | None, block: ExitStack) -> Self:  # noqa: ASYNC109 (as in `_hold`)
         await self._queue.enqueue_task(block, tag, timeout, max_slots=1)
-        if tag == _WRITE:
-            block.push(self._finish_writing)
-        return self
-
-    def _finish_writing(self, error: object, *_: object) -> None:
-        if error is None:
-            self._death_flag[0] = 0
+        return block.enter_context(contextmanager(self._use)(tag))
 
     @contextmanager
     def _hold(self, tag: int, timeout: float | None) -> Iterator[Self]:
@@ -111,11 +104,22 @@ class ReadWriteLock(PickledByName):
         with self._queue.enqueue(tag, timeout):
             try:
                 self._holders.add(thread)
-                yield self
-                if tag == _WRITE:
-                    self._death_flag[0] = 0
+                yield from self._use(tag)
             finally:
                 self._holders.discard(thread)
+
+    def _use(self, tag: int) -> Iterator[Self]:
+        """Yield once, for the block of a reader or writer that is admitted."""
+        if tag == _READ:
+            yield self
+            return
+        try:
+            self._writer.lock()
+            yield self
+            self._writer.mark_consistent()
+        finally:
+            self._writer.is_held = False  # `unlock`, a C function, does not change it
+            self._writer.unlock()
 
 
 def _admit(queue: list[int]) -> int:
@@ -151,8 +155,9 @@ class FairSemaphore(PickledByName):
     In a coroutine, write `async with pool` or `async with pool.permit()`. Each task then gets its
     own permit, and other tasks run while one waits.
 
-    If a holder dies, its permit becomes free. If `size` is None, the semaphore must already exist.
-    `mode`, `owner` and `persistent` work as for `Mutex`.
+    If a holder dies, its permit becomes free, and the next holder sees `permit.owner_died`. If
+    `size` is None, the semaphore must already exist. `mode`, `owner` and `persistent` work as for
+    `Mutex`.
 
     If a signal handler raises (such as `KeyboardInterrupt`) just as the block of `pool.permit()`
     exits, the permit may stay held until the `except` block that catches the exception ends.
@@ -173,9 +178,10 @@ class FairSemaphore(PickledByName):
         length = None if size is None else QUEUE_SIZE + size * LOCK_SIZE
         with NamedObject.opening("pool", name, length, mode=mode, owner=owner) as shared:
             self._permit_locks = [
-                RobustLock(shared.memory, offset, is_new=shared.is_new, name=f"pool {name}")
+                RobustLock(shared, offset, name=f"pool {name}")
                 for offset in range(QUEUE_SIZE, len(shared.memory), LOCK_SIZE)
             ]
+            shared.keep_deaths(QUEUE_SIZE)
             self.size = permit_count = len(self._permit_locks)
             self._queue = WaitQueue(shared, lambda _: permit_count, name=f"pool {name}")
         if persistent:

@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING, Final
 
 from _sunrpc_stdlib.forks import notice_fork
 from ipc_suite.base import futex
+from ipc_suite.base.futex import LOCK_SIZE
 from ipc_suite.base.timeouts import normalize_timeout
 from ipc_suite.errors import ClosedError, IpcTimeout
-from ipc_suite.locks.mutex import LOCK_SIZE, POLL_INTERVAL, RobustLock, this_process
+from ipc_suite.locks.mutex import POLL_INTERVAL, RobustLock, this_process
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator
@@ -52,28 +53,21 @@ class WaitQueue:
     """The queue in the first QUEUE_SIZE bytes of a shared object.
 
     `admit` gets the tags of all slots in the queue, in its order, and returns how many are
-    admitted. `on_death` gets the tag of an admitted thread that has died. Both run under the guard.
+    admitted. It runs under the guard.
     """
 
     def __init__(
-        self,
-        shared: NamedObject,
-        admit: Callable[[list[int]], int],
-        on_death: Callable[[int], None] = lambda _: None,
-        *,
-        name: str,
+        self, shared: NamedObject, admit: Callable[[list[int]], int], *, name: str
     ) -> None:
         memory = shared.memory
-        self._guard = RobustLock(memory, is_new=shared.is_new, name=name, check=shared.check)
-        self._memory = memory
-        self._path = shared.path
+        self._guard = RobustLock(shared, name=name)
+        self._shared = shared
         self._used = memory[_USED:_TICKETS].cast("Q")
         self._tickets = memory[_TICKETS:_TAGS].cast("Q")
         self._tags = memory[_TAGS:_ASLEEP].cast("Q")
         self._asleep = (futex.Word * MAX_WAITERS).from_buffer(memory, _ASLEEP)
         self._owner_locks: dict[int, RobustLock] = {}
         self._admit = admit
-        self._on_death = on_death
         self._name = name
 
     @contextmanager
@@ -124,7 +118,7 @@ class WaitQueue:
 
         from ipc_suite.locks.task_lines import find_line
 
-        line = find_line(self._path)
+        line = find_line(self._shared.path)
         if line.count_own_slots() >= max_slots:
             raise RuntimeError(f"{self._name}: this task already holds it")
         own_slots: list[int] = []
@@ -235,7 +229,7 @@ class WaitQueue:
         owner_lock = self._owner_locks.get(slot)
         if owner_lock is None:
             offset = _OWNER_LOCKS + LOCK_SIZE * slot
-            owner_lock = RobustLock(self._memory, offset, is_new=is_new, name=self._name)
+            owner_lock = RobustLock(self._shared, offset, name=self._name, is_new=is_new)
             self._owner_locks[slot] = owner_lock
         return owner_lock
 
@@ -249,14 +243,11 @@ class WaitQueue:
 
     def _remove_dead(self, slots: Iterable[int]) -> bool:
         """Free the slots whose owners have died. Return whether there were any."""
-        admitted = self._admitted_slots()
         has_dead = False
         for slot in slots:
             if self._tickets[slot] and self._owner_lock(slot).lock(timeout=0):
                 has_dead = True
                 try:
-                    if slot in admitted:
-                        self._on_death(self._tags[slot])
                     self._tickets[slot] = 0
                 finally:
                     self._owner_locks[slot].is_held = False

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import ipc_suite
-from ipc_suite.base.named_object import DIRECTORY
+from ipc_suite.base.named_object import DIRECTORY, clean
 from tests.support.environment.network_namespaces import command
 from tests.support.processes import breakpoints, fork_server
 
@@ -41,6 +41,13 @@ def name() -> Iterator[str]:
     name = f"{os.getpid()}-{os.urandom(4).hex()}"
     yield name
     assert not list(DIRECTORY.glob(f"*.{name}*"))
+
+
+@pytest.fixture
+def discard(name: str) -> Iterator[None]:
+    """After the test, remove the objects called `name` that are kept for their content."""
+    yield
+    clean(name, persistent=True)
 
 
 @pytest.fixture(autouse=True)

@@ -297,10 +297,10 @@ def test_persistent_table_outlives_its_users(name: str) -> None:
         table["visits"] = "1"
         assert clean(name, persistent=True) == []
     assert clean(name) == []
-    with pytest.raises(ObjectExistsError, match="stop them and run `ipc_suite clean --persistent"):
+    with pytest.raises(ObjectExistsError, match="its data with `ipc_suite clean --persistent"):
         HashTable(name, capacity=5, persistent=True)
-    for _ in range(2):  # a user without the option neither resets nor removes it
-        with HashTable(name) as table:
+    for _ in range(2):  # a user who opts out neither resets nor removes it
+        with HashTable(name, persistent=False) as table:
             assert table["visits"] == b"1"
     assert clean(name, persistent=True) == [("hash-table", name)]
 
@@ -328,6 +328,7 @@ def test_empty_segment_is_rejected(name: str, size: int) -> None:
 
 
 @needs_sysv_ipc
+@pytest.mark.usefixtures("discard")
 def test_persistent_segment_can_be_created_again_after_ipcrm(name: str) -> None:
     import sysv_ipc
 
@@ -346,23 +347,6 @@ def test_persistent_segment_outlives_its_users(name: str) -> None:
         assert segment.memory == b"hello"
     clean(name, persistent=True)
     assert is_unused_key("sysv-memory", segment.key)
-
-
-@pytest.mark.parametrize("kind", [Mutex, Condition, ReadWriteLock, partial(FairSemaphore, size=1)])
-def test_persistent_lock_remembers_death_of_only_user(name: str, kind: Callable[..., Any]) -> None:
-    def holding(lock: Any) -> Any:
-        return lock.write_lock() if kind is ReadWriteLock else lock
-
-    def die_as_holder() -> None:
-        with holding(kind(name, persistent=True)):
-            os.kill(os.getpid(), signal.SIGKILL)
-
-    os.waitpid(fork(die_as_holder), 0)
-    lock = kind(name, persistent=True)
-    with holding(lock) as held:
-        assert (held or lock).owner_died
-    lock.close()
-    assert clean(name, persistent=True)
 
 
 def test_command_removes_persistent_object_on_request(name: str) -> None:
@@ -419,6 +403,7 @@ def test_threading_names_suggest_alternatives() -> None:
         lambda name, mode=0o600, **_: MappedDatabase(DIRECTORY / name, mode=mode),
     ],
 )
+@pytest.mark.usefixtures("discard")
 def test_mode_gives_access_to_other_users(name: str, open_object: Callable[..., Mutex]) -> None:
     """Create an object with a strict umask, which must not affect the object's mode."""
     old_umask = os.umask(0o077)
@@ -501,6 +486,7 @@ def test_read_only_file_shows_changes(
         lambda name, directory: MappedDatabase(directory / name),
     ],
 )
+@pytest.mark.usefixtures("discard")
 def test_dictionaries_accept_text_and_return_bytes(
     name: str, tmp_path: Path, open_object: Callable[[str, Path], HashTable | RecordFile]
 ) -> None:
@@ -529,6 +515,7 @@ for shared in pickle.load(sys.stdin.buffer):
 """
 
 
+@pytest.mark.usefixtures("discard")
 def test_pickled_objects_open_in_other_process(name: str, tmp_path: Path) -> None:
     """Pass objects to another process as `multiprocessing` does, which pickles the arguments."""
     table, records = HashTable(name, 9), RecordFile(tmp_path / "records")
@@ -563,7 +550,7 @@ def test_unpickling_does_not_create_removed_file(
 
 
 def test_unpickling_does_not_create_empty_table(name: str) -> None:
-    with HashTable(name) as table:
+    with HashTable(name, persistent=False) as table:
         pickled = pickle.dumps(table)
     with pytest.raises(ObjectNotFoundError, match="its data is gone"):
         pickle.loads(pickled)  # noqa: S301 (our own bytes)
@@ -589,6 +576,7 @@ def test_private_object_does_not_reuse_public_file(name: str) -> None:
 
 
 @pytest.mark.needs("other users")
+@pytest.mark.usefixtures("discard")
 def test_pickled_object_opens_for_other_user(name: str) -> None:
     table = HashTable(name, 9, mode=0o666)
     table[b"k"] = b"v"

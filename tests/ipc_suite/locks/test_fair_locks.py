@@ -106,6 +106,7 @@ def test_lock_survives_killed_holder(
     assert (death_notices >= half_written > 0) if work is write else death_notices == 0
 
 
+@pytest.mark.usefixtures("discard")
 def test_sleepers_notice_dead_holder(name: str) -> None:
     lock = ReadWriteLock(name)
     reader, writer = os.pipe()

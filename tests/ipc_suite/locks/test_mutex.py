@@ -119,6 +119,7 @@ def test_futex_call_fits_python(
     assert library.syscall.call_args.args[0].value == number
 
 
+@pytest.mark.usefixtures("discard")
 def test_release_in_other_thread_is_rejected(name: str) -> None:
     mutex = Mutex(name)
     with ThreadPoolExecutor(1) as other:

@@ -19,7 +19,7 @@ from tests.support.environment.network_namespaces import command
 
 
 def leftovers(name: str) -> list[Path]:
-    return list(DIRECTORY.glob(f"ipc_suite.*.{name}-*"))
+    return list(DIRECTORY.glob(f"ipc_suite.*.ipc_suite-{name}-*"))
 
 
 @pytest.mark.never_retried
@@ -48,7 +48,7 @@ def test_interrupted_spsc_leaves_no_objects(signal_number: signal.Signals) -> No
     """Interrupt a run. After `kill -9`, the next run cleans up."""
     argv = [command("ipc_suite"), "spsc", "--iterations=1G"]
     process = subprocess.Popen(argv, stderr=subprocess.PIPE, text=True)
-    pattern = f"ipc_suite.*.spsc-{process.pid}"
+    pattern = f"ipc_suite.*.ipc_suite-spsc-{process.pid}"
     deadline = time.monotonic() + 30
     while not list(DIRECTORY.glob(pattern)):
         assert time.monotonic() < deadline

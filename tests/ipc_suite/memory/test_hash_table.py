@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from ipc_suite import DELETE
 from ipc_suite.base.kernel_objects import is_unused_key
+from ipc_suite.base.named_object import clean
 from ipc_suite.errors import (
     ClosedError,
     DataTooLargeError,
@@ -28,6 +29,8 @@ from tests.ipc_suite.conftest import EACH_STEP
 from tests.support.environment.ipc_packages import needs_sysv_ipc
 from tests.support.processes.breakpoints import fork, killed_at_each_step, was_killed
 
+pytestmark = pytest.mark.usefixtures("discard")
+
 KEYS = st.binary(max_size=2)
 
 
@@ -35,7 +38,7 @@ KEYS = st.binary(max_size=2)
 def test_table_behaves_like_dict(steps: list[tuple[bytes, bytes | None]]) -> None:
     """Set a key in each step, or delete it if the value is None."""
     expected: dict[bytes, bytes] = {}
-    with HashTable(f"{os.getpid()}-model", capacity=5, item_size=9) as table:
+    with HashTable(f"{os.getpid()}-model", capacity=5, item_size=9, persistent=False) as table:
         for key, value in steps:
             if value is None:
                 assert table.pop(key, None) == expected.pop(key, None)
@@ -96,11 +99,11 @@ import resource
 from ipc_suite import DELETE, HashTable, SystemVSegment
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
 def store():
-    HashTable(NAME)["today"] = "1"
-    SystemVSegment(NAME, 10).memory[:4] = b"here"
+    HashTable(NAME, persistent=False)["today"] = "1"
+    SystemVSegment(NAME, 10, persistent=False).memory[:4] = b"here"
 for _ in range(2000):
     store()
-with HashTable(NAME), SystemVSegment(NAME):
+with HashTable(NAME, persistent=False), SystemVSegment(NAME, persistent=False):
     pass  # this closes no other objects
 print(HashTable(NAME)["today"], bytes(SystemVSegment(NAME).memory[:4]))
 """
@@ -180,13 +183,16 @@ def test_table_limits_must_match(name: str) -> None:
 
 
 def test_limit_errors_advise_recreating_table(name: str) -> None:
-    advice = "close the table in all processes, then recreate it with a larger"
+    advice = f"discard its data with `ipc_suite clean --persistent {name}`"
     with HashTable(name, capacity=1, item_size=2) as table:
         table["a"] = "1"
-        with pytest.raises(DataTooLargeError, match=f"{advice} item_size"):
+        with pytest.raises(DataTooLargeError, match=advice):
             table["a"] = "12"
-        with pytest.raises(ObjectFullError, match=f"{advice} capacity"):
+        with pytest.raises(ObjectFullError, match=advice):
             table["b"] = "1"
+    with pytest.raises(ObjectExistsError, match=advice):
+        HashTable(name, capacity=2, item_size=3)
+    clean(name, persistent=True)
     with HashTable(name, capacity=2, item_size=3) as table:
         table.update({"a": "12", "b": "1"})
 
@@ -194,7 +200,7 @@ def test_limit_errors_advise_recreating_table(name: str) -> None:
 CREATE_SEGMENT_AND_DIE = """
 import os, signal, sys
 from ipc_suite.memory.segment import SystemVSegment
-segment = SystemVSegment(sys.argv[1], 10)
+segment = SystemVSegment(sys.argv[1], 10, persistent=False)
 segment.memory[:4] = b"here"
 print(segment.key)
 sys.stdout.flush()
@@ -203,9 +209,11 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 @needs_sysv_ipc
-def test_segment_is_removed_with_last_user() -> None:
-    name = f"test-{os.urandom(4).hex()}"
-    with SystemVSegment(name, 10) as first, SystemVSegment(name) as second:
+def test_temporary_segment_is_removed_with_last_user(name: str) -> None:
+    with (
+        SystemVSegment(name, 10, persistent=False) as first,
+        SystemVSegment(name, persistent=False) as second,
+    ):
         first.memory[:5] = b"hello"
         assert bytes(second.memory) == b"hello" + bytes(5)
         with pytest.raises(ObjectExistsError, match="different size"):
@@ -219,8 +227,8 @@ def test_segment_is_removed_with_last_user() -> None:
 
 
 @needs_sysv_ipc
-def test_closed_segment_stays_attached_for_views() -> None:
-    with SystemVSegment(f"test-{os.urandom(4).hex()}", 10) as segment:
+def test_closed_segment_stays_attached_for_views(name: str) -> None:
+    with SystemVSegment(name, 10, persistent=False) as segment:
         view = segment.memory[:5]
         view[:] = b"hello"
     assert bytes(view) == b"hello"
@@ -232,8 +240,7 @@ def test_closed_segment_stays_attached_for_views() -> None:
 
 @needs_sysv_ipc
 @pytest.mark.never_retried
-def test_segment_of_killed_process_is_replaced() -> None:
-    name = f"test-{os.urandom(4).hex()}"
+def test_temporary_segment_of_killed_process_is_replaced(name: str) -> None:
     argv = [sys.executable, "-c", CREATE_SEGMENT_AND_DIE, name]
     key = int(subprocess.run(argv, stdout=subprocess.PIPE, check=False).stdout)
     assert not is_unused_key("sysv-memory", key)
