@@ -20,6 +20,7 @@ import pytest
 
 import kvstore
 from ipc_suite import HashTable, Mutex
+from ipc_suite.base.named_object import clean
 from rpcgen_py import AuthSys, Hook, Server, connect, connect_async, load, require_auth_sys
 from rpcgen_py.runtime.errors import ReplyTimeout
 from sunrpc_calc._generated.calc import CALC_V1AsyncClient, CALC_V1Client, CALC_V1Server, operands
@@ -58,6 +59,7 @@ def test_subclass_has_its_own_attributes(base: Any) -> None:
         assert not hasattr(instance, option)
     finally:
         getattr(instance, "stop" if base is Server else "close")()
+        clean(NAME, persistent=True)
 
 
 def test_options_are_read_only_in_subclasses_too() -> None:

@@ -19,6 +19,7 @@ import ipc_suite
 import kvstore
 import rpcgen_py
 from ipc_suite.base.lock_context import FairLockContext, LockContext
+from ipc_suite.base.named_object import clean
 from ipc_suite.channels.interface import MessageChannel, MessageClient, MessageServer
 from kvstore.client.calls.changes import TxnBranch
 from kvstore.testing import start_node
@@ -106,6 +107,7 @@ class Examples:
         self._stack = stack
         self._directory = directory
         self._name = f"{os.getpid()}-{os.urandom(4).hex()}"
+        stack.callback(clean, self._name, persistent=True)
 
     def arguments(self, function: Function) -> dict[str, Any]:
         """Return the arguments that a function needs."""
