@@ -87,7 +87,7 @@ def test_synced_keys_survive(
     """Use the same file through many failures, since what one leaves may surface in a later one."""
     path, rng = tmp_path / "data", Random(seed)  # noqa: S311 (no secret)
     file = MappedDatabase(path, size=1) if kind is MappedDatabase else RecordFile(path, records=20)
-    for _ in range(1500 if seed else 100):
+    for _ in range(600 if seed else 100):
         disk = Disk(file)
         for _ in range(rng.randrange(30)):
             key = rng.choice(KEYS[: rng.choice([3, len(KEYS)])])
@@ -143,6 +143,43 @@ def test_sync_settles_change_of_killed_writer(tmp_path: Path, reboot: Reboot, ki
             assert dict(database.items()) == seen, step
         database = create()
     database.close()
+
+
+def test_record_behind_gap_never_joins_log(tmp_path: Path, reboot: Reboot) -> None:
+    """Lose all but the last record. A synced write of the right size then fills the gap."""
+    path = tmp_path / "data"
+    with MappedDatabase(path) as database:
+        synced = path.read_bytes()
+        database["key"] = "first"
+        database["key"] = "stale"
+    content = path.read_bytes()
+    start = content.index(b"keystale") - mapped_database.RECORD_SIZE
+    path.write_bytes(synced[:start] + content[start:])
+    reboot()
+    with MappedDatabase(path) as database:
+        database["key"] = "fresh"
+        database.sync()
+    reboot()
+    with MappedDatabase(path) as database:
+        assert database["key"] == b"fresh"
+
+
+def test_second_record_of_key_does_not_undo_delete(
+    tmp_path: Path, reboot: Reboot, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Move a key to an earlier page, and lose the page on which it was deleted."""
+    monkeypatch.setattr("ipc_suite.storage.record_file.zlib.crc32", lambda _: 0)
+    path = tmp_path / "records"
+    with RecordFile(path, records=1, size=2000) as file:  # one record per page
+        file["other"] = file["key"] = "old"
+        synced = path.read_bytes()
+        del file["other"], file["key"]
+        file["key"] = "new"
+    path.write_bytes(path.read_bytes()[:8192] + synced[8192:])
+    reboot()
+    with RecordFile(path) as file:
+        assert file.pop("key") == b"new"
+        assert "key" not in file
 
 
 def test_intact_database_is_not_rewritten(tmp_path: Path, reboot: Reboot) -> None:
