@@ -27,6 +27,8 @@ FIGURES = {
     "records.sqlite-wal": "record file, 1,000 updates / sqlite, WAL",
     "database.sqlite": "mapped database, 1,000 gets / sqlite, WAL",
     "database.lmdb": "mapped database, 1,000 gets / lmdb",
+    "database.synced-update": "mapped database, 1 update and a sync / lmdb",
+    "database.synced-batch": "mapped database, 1,000 updates and a sync / lmdb",
 }
 
 
@@ -42,6 +44,7 @@ def run(*, quick: bool) -> Section:
             *messages.run(name, quick=quick),
             *locks.run(name, directory, quick=quick),
             *storage.run(directory, quick=quick),
+            *storage.run_on_disk(quick=quick),
         ]
         if is_installed("sysv_ipc"):
             comparisons.append(blur(directory, quick=quick))
