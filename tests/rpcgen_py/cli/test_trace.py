@@ -11,18 +11,18 @@ import socket
 import subprocess
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from _sunrpc_stdlib.socket_owners import NO_OWNER
+from _sunrpc_stdlib.socket_owners import NO_OWNER, RELAY_HOST
 from rpcgen_py import RpcError
 from rpcgen_py.runtime.transport.sockets.system import peer_of
 from sunrpc_calc._generated import calc
 from tests.calc.servers import running
-from tests.kvstore.cluster import within
+from tests.kvstore.cluster import freeze, within
 from tests.rpcgen_py.capture.calc import CALC, call, reply
 from tests.rpcgen_py.runtime.wire.messages import record
 from tests.support.environment.network_namespaces import (
@@ -411,3 +411,34 @@ def test_another_user_reaches_a_third_users_server_without_our_identity(tmp_path
                 connection, source = server.accept()
                 with connection:
                     assert peer_of(connection, "tcp", source).owner == owner
+
+
+@pytest.mark.needs("socket owners")
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+def test_one_way_call_arrives_after_its_client_has_hung_up(tmp_path: Path, kind: int) -> None:
+    transport = "tcp" if kind == socket.SOCK_STREAM else "udp"
+    with socket.socket(type=kind) as server, ExitStack() as stack:
+        server.bind(("127.0.0.1", 0))
+        server.settimeout(READY_WITHIN)
+        if transport == "tcp":
+            server.listen()
+        to = f"{transport}://127.0.0.1:{server.getsockname()[1]}"
+        trace = stack.enter_context(start_trace(tmp_path, to))
+        freeze(trace.process.pid)
+        with socket.socket(type=kind) as client:
+            client.connect(("127.0.0.1", trace.port))
+            client.send(b"call")
+        trace.process.send_signal(signal.SIGCONT)
+        if transport == "tcp":
+            connection, source = server.accept()
+            data = stack.enter_context(connection).recv(4)
+        else:
+            data, source = server.recvfrom(4)
+        assert (data, source[0]) == (b"call", RELAY_HOST)
+
+
+def test_standard_output_keeps_its_mode(tmp_path: Path) -> None:
+    with (tmp_path / "log").open("w") as log:
+        os.fchmod(log.fileno(), 0o644)
+        with start_trace_to_socket(tmp_path, "--file=/dev/stdout", stdout=log):
+            assert os.fstat(log.fileno()).st_mode & 0o777 == 0o644
