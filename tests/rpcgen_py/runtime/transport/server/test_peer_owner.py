@@ -63,7 +63,10 @@ def test_only_an_open_socket_has_an_owner(family: int, host: str, end: str) -> N
 
 def test_reset_connection_does_not_get_the_owner_of_its_successor() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        with socket.create_connection(listener.getsockname()) as first:
+        # A port from `bind` is ours alone, whereas `connect` may share one with other connections.
+        with socket.create_connection(
+            listener.getsockname(), source_address=("127.0.0.1", 0)
+        ) as first:
             reset_at_close(first)
             connection, source = listener.accept()
         with connection, socket.create_connection(listener.getsockname(), source_address=source):
