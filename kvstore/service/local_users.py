@@ -10,8 +10,11 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from argparse import ArgumentTypeError
+from contextlib import suppress
 from functools import lru_cache
+from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -49,7 +52,10 @@ OPEN_WARNING: Final = (
 )
 
 _MEMBERSHIP_SECONDS: Final = 5
-"""Seconds for which a user's groups are cached, because a directory server may have to be asked."""
+"""Seconds for which a user's groups are cached, because finding them takes milliseconds."""
+
+_PROCESS_GROUPS: Final = re.compile(rb"^Gid:\s(\d+)|^Groups:(.*)", re.MULTILINE)
+"""The real group of a process, and its supplementary ones: see proc_pid_status(5)."""
 
 
 class LocalUsers(NamedTuple):
@@ -73,15 +79,18 @@ class LocalUsers(NamedTuple):
         if peer.transport == "unix" and not self.has_abstract_socket:
             return
         is_named = uid not in {None, NO_OWNER, overflow_id("uid")}
-        groups = _groups_of(uid, monotonic() // _MEMBERSHIP_SECONDS) if is_named else ()
+        has_groups = is_named and (self.gids or self.cache_group is not None)
+        groups = _groups_of(uid, monotonic() // _MEMBERSHIP_SECONDS) if has_groups else ()
         granted = {Operation.STATUS, Operation.READ if self.cache_group in groups else None}
         denied = [right for right in rights if right[0] not in granted]
         if not denied or not self.gids.isdisjoint(groups):
             return
         if is_named:
             problem = f"user {uid} may not use this cluster, which belongs to user {os.geteuid()}"
-        else:
+        elif uid == NO_OWNER:
             problem = "the node cannot tell who owns this connection, which may be closed already"
+        else:
+            problem = "the caller is not a user of the node's namespace"
         option = f"--allow-user={uid if is_named else EVERYBODY}"
         reason = f"{problem}; to allow that, restart the nodes with {self.command} {option}"
         if denied != [HEALTH_CHECK]:
@@ -122,12 +131,21 @@ def account_id(kind: str, name: str) -> int:
 
 
 @lru_cache(MAX_CACHED)
-def _groups_of(uid: int, _period: float) -> list[int]:
-    """Return a user's groups by the host's database, since the kernel reports only the user."""
+def _groups_of(uid: int, _period: float) -> set[int]:
+    """Return a user's groups, since the kernel reports only the user of a socket.
+
+    Besides the host's database, look at the user's processes, because systemd and Docker can give
+    them more groups.
+    """
     import pwd  # Windows has none, but kvctl runs there
 
-    try:
+    gids = set[int]()
+    with suppress(KeyError):
         user = pwd.getpwuid(uid)
-    except KeyError:
-        return []
-    return os.getgrouplist(user.pw_name, user.pw_gid)
+        gids.update(os.getgrouplist(user.pw_name, user.pw_gid))
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # it has ended
+            if process.stat().st_uid == uid:
+                for words in _PROCESS_GROUPS.findall((process / "status").read_bytes()):
+                    gids.update(map(int, b" ".join(words).split()))
+    return gids

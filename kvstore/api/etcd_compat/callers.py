@@ -20,6 +20,7 @@ from kvstore.api.etcd_compat.translation import (
     node_stopping_error,
 )
 from kvstore.api.http.jobs import JobFuture
+from kvstore.config import HEALTH_KEY
 from kvstore.engine.interface import complete
 from kvstore.mvcc.command_results import RequestError
 from kvstore.service import procedures
@@ -90,12 +91,15 @@ class ApiAccess(NamedTuple):
         if not service.policy.allows_anything(identity):
             log_denial(identity, "use etcd's API without any permission")
             raise denied_error(identity)
-        if service.local_users is not None:
-            try:
-                service.local_users.check(peer, [(Operation.WRITE, ALL_KEYS)])
-            except RequestError as error:
-                raise ApiError(GrpcCode.PERMISSION_DENIED, f"kvd: {error.message}") from None
         return ApiRequestContext(service, identity, needs_leader=needs_leader(headers))
+
+    def check_user(self, peer: Peer) -> None:
+        """Raise `ApiError` if the client is a user of this host who may not use all of the API."""
+        try:
+            if self.service.local_users is not None:
+                self.service.local_users.check(peer, [(Operation.WRITE, ALL_KEYS)])
+        except RequestError as error:
+            raise ApiError(GrpcCode.PERMISSION_DENIED, f"kvd: {error.message}") from None
 
     def admit_without_rights(self, peer: Peer, headers: Mapping[str, str]) -> ApiRequestContext:
         """Do as `admit` does for a login or gRPC's health check, which need no rights.
@@ -244,6 +248,10 @@ class ApiRequestContext:
             result = reply.result
             if result.code == kv.KV_OK or result.code in accepted_codes:
                 return reply
+            if result.code == kv.KV_DENIED and self.service.local_users is not None:
+                if getattr(arg, "key", None) == HEALTH_KEY:  # etcdctl takes this error for health
+                    raise error_for_code(kv.KV_DENIED)
+                raise ApiError(GrpcCode.PERMISSION_DENIED, f"kvd: {result.error.message}")
             may_repeat = result.code in _LEADER_CODES and (
                 self.is_repeatable or result.error.executed == kv.KV_EXECUTED_NO
             )

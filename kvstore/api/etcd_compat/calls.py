@@ -176,6 +176,9 @@ class ApiCall(NamedTuple):
         """Return the context of a request. Raises `ApiError` if its client may not call."""
         if self.needs_rights:
             context = access.admit(request.peer, request.headers, token)
+            # Health checks make these calls, whose rights the service checks one by one.
+            if self.handler not in {read_range, status, alarms, member_list}:
+                access.check_user(request.peer)
             request.quota.admit()
         else:
             context = access.admit_without_rights(request.peer, request.headers)

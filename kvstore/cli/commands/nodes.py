@@ -341,7 +341,7 @@ def run_health(options: argparse.Namespace) -> ExitCode:
                 "new keys with a TTL. To list the leases, run kvctl lease list"
             )
         if any(row["policy"] == "none" for row in rows):
-            write_line("there is no policy, so anyone who can connect can do anything")
+            write_line("there is no policy, so any node beyond loopback serves all who connect")
     if exposed := [row["server"] for row in rows if row["plain_tcp"] and row["policy"] != "none"]:
         print_message(f"warning: {', '.join(exposed)}: {PLAIN_TCP_WARNING}")
     _warn_of_other_cluster([row for row in rows if row["cluster_id"]])

@@ -140,6 +140,9 @@ def test_etcd_api_refuses_another_user(node: tuple[Kvd, int]) -> None:
     assert run(*etcdctl).stdout == "secret\nhunter2\n"
     refused = run(*as_user(BOB), *etcdctl)
     assert (refused.stdout, STEP in refused.stderr) == ("", True)
+    assert run(*as_user(BOB), *etcdctl[:3], "get", "--prefix", "").stdout == ""
+    for check in "health", "status":
+        assert run(*as_user(BOB), *etcdctl[:3], "endpoint", check).returncode == 0
 
 
 @as_others
@@ -157,6 +160,16 @@ def test_etcd_api_refuses_another_user(node: tuple[Kvd, int]) -> None:
 def test_options_let_users_in(tmp_path: Path, options: list[str], of_bob: str, of_nobody: str):
     with Kvd(tmp_path, *options) as node:
         assert [rights(uid, node.server) for uid in (0, BOB, NOBODY)] == ["rw", of_bob, of_nobody]
+
+
+@as_others
+def test_group_of_a_process_counts(tmp_path: Path) -> None:
+    """systemd's SupplementaryGroups= gives it to a user whom the database does not list."""
+    in_group = [word.replace("--clear-groups", "--groups=4242") for word in as_user(BOB)]
+    with Kvd(tmp_path, "--cache-group=4242") as node:
+        get = command("kvctl"), f"--server={node.server}", "get", "k"
+        node.ctl("put", "k", "v")
+        assert (run(*in_group, *get).stdout, rights(NOBODY, node.server)) == ("v\n", "")
 
 
 @as_others

@@ -268,7 +268,7 @@ def test_lost_reply_is_reported_as_unknown(tmp_path: Path) -> None:
 def test_missing_policy_is_reported(tmp_path: Path) -> None:
     with Kvd(tmp_path / "node") as node:
         assert node.ctl("health").endswith(
-            b"no policy, so anyone who can connect can do anything\n"
+            b"no policy, so any node beyond loopback serves all who connect\n"
         )
         assert b" none " in node.ctl("status", "-v")
         assert kvctl("policy", "show", server=node.server).returncode == 1
