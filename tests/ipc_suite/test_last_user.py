@@ -30,7 +30,7 @@ from ipc_suite import (
     connect,
     listen,
 )
-from ipc_suite.base.named_object import clean, list_objects
+from ipc_suite.base.named_object import DIRECTORY, clean, list_objects
 from ipc_suite.cli.child_processes import scratch_name
 from tests.support.environment.ipc_packages import TRANSPORT_CASES, needs_sysv_ipc
 from tests.support.processes.breakpoints import fork, was_killed
@@ -196,6 +196,39 @@ def test_restarted_container_finds_its_objects(name: str, kind: Any) -> None:
     with HashTable(name) as table:
         table["visits"] = "1"
     assert os.waitpid(fork(in_container), 0)[1] == 0
+
+
+def modes(name: str) -> list[int]:
+    return [path.stat().st_mode & 0o777 for path in DIRECTORY.glob(f"ipc_suite.*.{name}")]
+
+
+@each_lock
+@pytest.mark.parametrize(("old_mode", "mode"), [(0o600, 0o666), (0o666, 0o600)])
+def test_kept_lock_takes_new_mode(name: str, kind: Any, old_mode: int, mode: int) -> None:
+    kill_holder(partial(kind, name, mode=old_mode))
+    lock = kind(name, mode=mode)
+    assert modes(name) == [mode]
+    assert sees_death(lock)
+
+
+@pytest.mark.usefixtures("discard")
+def test_kept_table_can_be_shared_later(name: str) -> None:
+    with HashTable(name) as table:
+        table["visits"] = "1"
+    with HashTable(name, mode=0o666) as table:
+        assert (modes(name), table["visits"]) == ([0o666], b"1")
+
+
+@needs_sysv_ipc
+@pytest.mark.usefixtures("discard")
+def test_kept_segment_can_be_shared_later(name: str) -> None:
+    import sysv_ipc
+
+    SystemVSegment(name, 5).close()
+    with SystemVSegment(name, 5, mode=0o666) as segment:
+        memory = sysv_ipc.SharedMemory(segment.key)
+        memory.detach()
+        assert (modes(name), memory.mode & 0o777) == ([0o666], 0o666)
 
 
 @each_end
