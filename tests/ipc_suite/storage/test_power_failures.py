@@ -227,3 +227,18 @@ def test_damaged_record_leaves_others_readable(tmp_path: Path, reboot: Reboot) -
         assert file["kept"] == b"1"
         with pytest.raises(CorruptObjectError):
             file.get("torn")
+
+
+def test_first_open_after_a_boot_skips_unused_records(tmp_path, monkeypatch) -> None:
+    path = tmp_path / "sparse"
+    with RecordFile(path, records=200_000) as records:
+        records["key"] = "value"
+    if path.stat().st_blocks * 512 > path.stat().st_size // 100:
+        pytest.skip("needs a file system with sparse files")
+    with path.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes(8), 20)  # the id of the boot
+    reads, pread = [], os.pread
+    monkeypatch.setattr(os, "pread", lambda *arguments: reads.append(1) or pread(*arguments))
+    with RecordFile(path) as records:
+        assert records["key"] == b"value"
+    assert len(reads) < 20_000
