@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import Callable
 
@@ -95,42 +96,74 @@ class Calls(RuleBasedStateMachine):
         assert hosts.size == sizes.pop((), 0) <= MAX_BYTES
         for parent in (hosts, *hosts.members.values()):
             ranked = {(rank, member) for rank, row in parent.ranks.items() for member in row}
-            assert ranked == {(m.size.bit_length(), m) for m in parent.members.values()}
+            assert ranked == {(m.rank, m) for m in parent.members.values() if m.rank}
             for name, member in parent.members.items():
-                assert member.size == sizes.pop((name,) if parent is hosts else name)
+                prefix = (name,) if parent is hosts else name
+                assert member.size == sizes.pop(prefix)
+                held = [key for key in self.finished if key[0][: len(prefix)] == prefix]
+                assert list(member.replies.values()) == held
+                assert member.rank == (len(held) * member.size * 8 // MAX_BYTES).bit_length()
         assert not sizes
 
 
 TestCalls = Calls.TestCase
 
 
+def complete(cache: DuplicateRequestCache, key: Key, reply: bytes) -> None:
+    assert cache.begin(key, 0) is RUN
+    cache.finish(key, reply, 0)
+
+
 @pytest.mark.parametrize("size", [32, 8800])
 @pytest.mark.parametrize(
-    ("busy_address", "quiet_count"),
+    "busy_address",
     [
-        (lambda _: ("here", 2), 10),
-        (lambda n: ("here", 2 + n % 8), 10),
-        (lambda n: ("here", 2 + n % 200), 1),
-        (lambda n: ("there", n), 10),
-        (lambda n: (n % 8, n), 10),
+        lambda _: ("here", 2),
+        lambda n: ("here", 2 + n % 8),
+        lambda n: ("there", n),
+        lambda n: (n % 8, n),
     ],
-    ids=["one socket", "several sockets", "new sockets", "another host", "several hosts"],
+    ids=["one socket", "several sockets", "another host", "several hosts"],
 )
 def test_busy_caller_evicts_only_its_own_replies(
-    busy_address: Callable[[int], tuple[object, int]], quiet_count: int, size: int
+    busy_address: Callable[[int], tuple[object, int]], size: int
 ) -> None:
-    cache = DuplicateRequestCache(max_bytes=400 * ENTRY_SIZE)
-    quiet_keys = [(("here", 1), b"", n) for n in range(quiet_count)]
-    for number in range(3000):
-        if number == 1500:  # the cache is full by now
+    cache = DuplicateRequestCache(max_bytes=2000 * ENTRY_SIZE)
+    quiet_keys = [(("here", 1), b"", n) for n in range(10)]
+    for number in range(5000):
+        if number == 2500:  # the cache is full by now
             for key in quiet_keys:
-                assert cache.begin(key, 0) is RUN
-                cache.finish(key, b"paid", 0)
+                complete(cache, key, b"paid")
         busy_key = busy_address(number), b"", number
-        assert cache.begin(busy_key, 0) is RUN
-        cache.finish(busy_key, bytes(size), 0)
+        complete(cache, busy_key, bytes(size))
         assert cache.begin(busy_key, 0) == bytes(size)
-    assert [cache.begin(key, 0) for key in quiet_keys] == [b"paid"] * quiet_count
+    assert [cache.begin(key, 0) for key in quiet_keys] == [b"paid"] * 10
+
+
+def test_few_huge_replies_do_not_evict_small_ones() -> None:
+    cache, quiet_keys = DuplicateRequestCache(), [(("here", 1), b"", n) for n in range(100)]
+    for key in quiet_keys:
+        complete(cache, key, b"paid")
+    for number, size in enumerate([1 << 20] * 40 + [1 << 25]):
+        complete(cache, (("here", 2), b"", number), bytes(size))
+    assert {cache.begin(key, 0) for key in quiet_keys} == {b"paid"}
+
+
+@pytest.mark.parametrize(
+    "address", [lambda n: ("here", n), lambda n: (n, 1)], ids=["sockets", "hosts"]
+)
+def test_quiet_callers_lose_the_oldest_replies(
+    address: Callable[[int], tuple[object, int]],
+) -> None:
+    """Neither a larger reply, nor a few of them, nor a reused port changes the order."""
+    rng = random.Random(1)  # noqa: S311 (not for security)
+    cache = DuplicateRequestCache(max_bytes=2000 * ENTRY_SIZE)
+    history = [(address(rng.randrange(4000)), b"", number) for number in range(5000)]
+    for key in history:
+        complete(cache, key, bytes(rng.choices([32, 8000], [50, 1])[0]))
+    is_kept = [cache.begin(key, 0) is not RUN for key in history]
+    assert is_kept == sorted(is_kept)
+    assert 1500 < sum(is_kept) < 2000
 
 
 def test_default_size_has_room_for_every_ephemeral_port() -> None:
