@@ -64,7 +64,8 @@ def connect(
     - `max_length`: the longest `<>` array, string or opaque data to send or accept, in elements or
       bytes (default: 16,777,216)
     - `max_record`: the largest reply in bytes (default: enough for `max_length`)
-    - `max_pending`: the maximum number of calls in flight (default: 4096)
+    - `max_pending`: the maximum number of calls in flight (default: 4096), plus one for each
+      callback in progress
     - `strict`: reject results that are not in canonical form (RFC 4506; default: False)
     - `retransmit_after`: over UDP, seconds until a call is retransmitted; this doubles each time
       (default: 0.5)

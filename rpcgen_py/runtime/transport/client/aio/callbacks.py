@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable
 
+    from rpcgen_py.runtime.protocol.client_core import ClientCore
     from rpcgen_py.runtime.protocol.server_core import Call, Handler, ServerCore
     from rpcgen_py.runtime.transport.client.link_set import LinkSet
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.transport.server.aio.handlers import HandlerRunner
     from rpcgen_py.runtime.wire.address import Transport
 
-_MAX_CALLS: Final = 1 << 16
 _MAX_BYTES: Final = 1 << 27
-"""Maximum number and total size of the calls from the server in progress."""
+"""Maximum total size of the calls from the server in progress."""
 
 _STABLE_AFTER: Final = 5.0
 """Seconds that a link must have lasted for a subscriber to reconnect at once."""
@@ -109,30 +109,34 @@ class Callbacks:
     Only `programs` can be called. Each call starts when it arrives. Neither a queue nor a pause in
     reading would be safe: a running handler may wait for a reply that comes behind the other calls,
     or that the server sends only after one of them has finished.
+
+    Each handler that waits lets `client` make one more call, since the calls that fill its slots
+    may be waiting for that handler.
     """
 
     def __init__(
         self,
         programs: ServerCore | None,
+        client: ClientCore,
         sock: socket.socket,
         transport: Transport,
         send: Callable[[bytes], None],
         max_size: int,
     ) -> None:
         from rpcgen_py.runtime.protocol.server_core import ServerConnection, ServerCore
-        from rpcgen_py.runtime.transport.server.aio.handlers import HandlerRunner
+        from rpcgen_py.runtime.transport.server.aio.handlers import MAX_CALLBACKS, HandlerRunner
         from rpcgen_py.runtime.transport.server.limits import Limits
 
         size = max(_MAX_BYTES, max_size)
         limits = Limits(
-            max_connections=1, max_queued=_MAX_CALLS, max_record=size, max_buffered=size
+            max_connections=1, max_queued=MAX_CALLBACKS, max_record=size, max_buffered=size
         )
         core, loop = programs or ServerCore(), asyncio.get_running_loop()
-        runner = HandlerRunner(core, limits, _MAX_CALLS, loop)
+        runner = HandlerRunner(core, limits, MAX_CALLBACKS, loop)
         self._runner = _runners.setdefault((id(core), id(loop)), runner)
         self._new_context = runner.new_context  # this link's, which knows of its `on_connect`
         self._connection = ServerConnection(connected_peer(sock, transport))
-        self._send = send
+        self._client, self._send = client, send
 
     def handle(self, record: bytes) -> None:
         """Run a call. Raises `RecordError` if too many are in progress."""
@@ -146,10 +150,13 @@ class Callbacks:
     def _serve(self, record: bytes) -> None:
         call = self._runner.core.accept(record, 0, len(record), self._connection)
         reply = call if isinstance(call, bytes | None) else self._runner.run(call, self._send_reply)
-        if isinstance(reply, bytes):  # otherwise there is none, or it comes later
+        if isinstance(reply, bytes):
             self._send(reply)
+        elif reply is not None:  # it comes later
+            self._client.callback_count += 1
 
     def _send_reply(self, call: Call, reply: bytes | None) -> None:
+        self._client.callback_count -= 1
         self._runner.release((call,))
         if reply is not None and not self._connection.closed:
             self._send(reply)

@@ -14,6 +14,7 @@ from rpcgen_py.runtime.errors import ConnectionClosedError, ReplyTimeout
 from rpcgen_py.runtime.protocol.hooks import ClientHooks
 from rpcgen_py.runtime.protocol.wrapped_core import WrappedCore, procedure_for_call
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT, AsyncConnection, pack_arguments
+from rpcgen_py.runtime.transport.server.aio.handlers import MAX_CALLBACKS
 from rpcgen_py.runtime.transport.sockets.waiting import clamp_delay
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ class Backchannel(AsyncConnection):
         write: Callable[[bytes], None],
         on_wait: Callable[[int], None],
     ) -> None:
-        self._core = WrappedCore()
+        self._core = WrappedCore(max_pending=MAX_CALLBACKS)
         self._connection = connection
         self._write, self._on_wait = write, on_wait
         self._hooks = ClientHooks(connection.hooks, connection.peer)
@@ -55,6 +56,10 @@ class Backchannel(AsyncConnection):
         """Forget the calls in progress, and refuse new ones: the parent reads the replies."""
         self._core.pending.clear()
         self._core.closed = True
+
+    def stop_waiting(self) -> None:
+        """Fail the calls in progress, whose replies may be behind calls that cannot start."""
+        self._core.disconnect("the server is overloaded; make fewer calls at once", ReplyTimeout)
 
     async def call(
         self,

@@ -121,6 +121,12 @@ class DeferredMarker(Enum):
 DEFERRED: Final = DeferredMarker.DEFERRED
 
 
+MAX_CALLBACKS: Final = 1 << 16
+"""Maximum number of callbacks in progress on one connection, at either end.
+
+It is also the most calls that a server admits beyond its limit because callbacks are waiting.
+"""
+
 _CHECK_INTERVAL: Final = 0.002
 """Seconds between checks for unfinished `DeferredReply`s during shutdown."""
 
@@ -134,6 +140,10 @@ class HandlerRunner(TurnScheduler):
     more. Between `pause` and `resume`, the runner is blocked, too, and no call can start at all.
     It `is_exhausted` if the limits are exceeded by one such call for each possible connection. That
     happens if callers hang up while their calls wait. Only trusted connections are served then.
+
+    Each callback that awaits its reply makes room for one more call, up to `MAX_CALLBACKS`, because
+    that reply may come behind calls. The runner `is_overloaded` once callbacks can make no more
+    room: calls have taken all of it, or their arguments take `limits.max_call_bytes`.
 
     Connections that have received many calls take turns. In its turn, a connection can start calls
     for `time_slice` seconds. Then it holds back the rest, and registers with `wait_for_turn` to
@@ -165,12 +175,11 @@ class HandlerRunner(TurnScheduler):
         self.core = core
         self.limits = limits
         self.max_total = max_total
-        self.is_blocked = False
-        self.is_exhausted = False
+        self.is_blocked = self.is_exhausted = self.is_overloaded = False
         self.is_stopping = False
         self._max_calls = max_total  # 0 while no call may start
         self._calls: dict[Call, DeferredReply | None] = {}  # until they are released
-        self._total_size = 0
+        self._total_size = self._callback_count = 0
         self._max_size = limits.max_call_bytes
         self.small_call = limits.small_call
         self._tasks: set[asyncio.Future[Any]] = set()
@@ -258,9 +267,17 @@ class HandlerRunner(TurnScheduler):
         self._update_state()
         self.schedule_round()
 
+    def count_callbacks(self, change: int) -> None:
+        """Add to the number of callbacks that await their replies."""
+        self._callback_count += change
+        self._update_state()
+        self.schedule_round()
+
     def _update_state(self) -> None:
         limits, size = self.limits, self._total_size
         count = len(self._calls) - self._count_long_polls()
+        self.is_overloaded = count >= self.max_total + MAX_CALLBACKS or size >= self._max_size
+        count -= min(self._callback_count, MAX_CALLBACKS)
         self.is_exhausted = (
             count >= self.max_total + limits.max_connections
             or size >= self._max_size + limits.max_connections * self.small_call
