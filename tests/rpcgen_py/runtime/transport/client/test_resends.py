@@ -141,6 +141,7 @@ def test_undecided_call_is_not_resent(
         assert_not_resent(result, listener)
 
 
+@pytest.mark.needs("namespaces")  # for CAP_NET_ADMIN, without which some kernels refuse the filter
 @over_tcp
 def test_retransmitted_call_is_not_resent(connect: Connecting, listener: socket.socket) -> None:
     """To the client, this looks like a host that has rebooted after it executed the call."""
