@@ -179,8 +179,7 @@ struct admin_hash_reply {
 
 /* The access policy, as described in docs/operations/auth-kv.md. */
 struct admin_policy_ok {
-    /* The revision at which the policy took effect. 0: there is no policy, and access is
-       unrestricted. */
+    /* The revision at which the policy took effect. 0: there is no policy. */
     unsigned hyper revision;
     /* The policy in TOML format. */
     string text<ADMIN_POLICY_MAX>;

@@ -1,4 +1,4 @@
-"""What each kind of object keeps when its last user exits or is killed."""
+"""The state that each kind of object keeps when its last user exits or is killed."""
 
 from __future__ import annotations
 

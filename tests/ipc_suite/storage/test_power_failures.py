@@ -44,7 +44,7 @@ def open_read_only(kind: type[File], path: Path) -> File:
 
 
 class Disk:
-    """What the disk may hold of a file, and the values that each key may therefore have."""
+    """The possible contents of a file on disk, and the values that each key may therefore have."""
 
     def __init__(self, file: File) -> None:
         self._file = file
@@ -119,7 +119,7 @@ def lose_links(path: Path) -> None:
 @EACH_STEP
 @pytest.mark.never_retried
 def test_sync_settles_change_of_killed_writer(tmp_path: Path, reboot: Reboot, kind: str) -> None:
-    """What readers saw at a `sync` must not change later, although the log may say otherwise."""
+    """The data that readers saw at a `sync` must stay, although the log may say otherwise."""
     path = tmp_path / "data"
 
     def create() -> MappedDatabase:
