@@ -234,7 +234,7 @@ def test_upgrade_without_downtime(hosts: ServiceHosts) -> None:
 
 
 def test_set_policy_and_revoke_right(hosts: ServiceHosts) -> None:
-    text = page("auth-kv").partition("**Without a policy**")[0]
+    text = page("auth-kv").partition("## Local users")[0]
     (rules,) = blocks(text, "toml")
     host1 = hosts.terminals["host1"]
     output_of(host1, f"cat > policy.toml <<'END'\n{rules}END")

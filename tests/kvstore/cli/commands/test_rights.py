@@ -225,6 +225,7 @@ def test_command_needs_only_its_documented_rights(
         expected = run_row(without_policy, row, None)
     etcd_code = row.etcd_code if isinstance(with_policy, EtcdKvd) else 0
     assert expected[0] == (etcd_code or row.code), expected
+    Path("backup").unlink(missing_ok=True)  # it is another cluster's, so kvctl would keep it
     assert run_row(with_policy, row, policy_for(row)) == expected
 
 
