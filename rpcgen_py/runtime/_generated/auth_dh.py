@@ -1,5 +1,7 @@
 """auth_dh.x, compiled by rpcgen-py. Edit that file, not this one.
 
+It needs the package sunrpc-kv at run time.
+
 The bodies of AUTH_DH credentials and verifiers (RFC 2695 §2.4).
 
 The client's verifier has no discriminant, although the RFC prints it as a union. All

@@ -1,5 +1,7 @@
 """rpc_msg.x, compiled by rpcgen-py. Edit that file, not this one.
 
+It needs the package sunrpc-kv at run time.
+
 ONC RPC messages, version 2 (RFC 5531 §8.2, §9, Appendix A).
 
 This file differs from the RFC in three ways. Inline unions and structs are named, because the C

@@ -1,5 +1,7 @@
 """rpcsec_gss.x, compiled by rpcgen-py. Edit that file, not this one.
 
+It needs the package sunrpc-kv at run time.
+
 RPCSEC_GSS, version 1 (RFC 2203 §5).
 
 This file differs from the RFC in three ways. The credential is a struct, because version 1 is
