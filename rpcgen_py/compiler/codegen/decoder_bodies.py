@@ -67,11 +67,13 @@ class ReadElements:
     """Read `count` elements into `name`.
 
     `steps` read one element, and `element` is the expression for its value. `checks` validate the
-    count, and are skipped if it is 0. A fixed-length array has no checks.
+    count, and are skipped if it is 0. A fixed-length array has no checks. `length` is `count` as
+    the loop evaluates it, which may also count the elements against a limit.
     """
 
     name: str
     count: str
+    length: str
     annotation: str
     steps: tuple[Step, ...]
     element: str
@@ -261,7 +263,8 @@ class DecoderBodyWriter(BodyWriter):
             return [*start, ReadArray(name, expression, size, count)], name
         annotation = self._context.annotation(element, FUNCTION_RESERVED)
         checks = tuple(step for step in start if isinstance(step, Check))
-        repeat = ReadElements(name, count, annotation, tuple(steps), value, checks)
+        length = count if self._layout.min_size(element) else f"_rt.count_empty(limit, {count})"
+        repeat = ReadElements(name, count, length, annotation, tuple(steps), value, checks)
         return [*start[:1], repeat], name
 
     def _unpack_target(self, names: list[str], value: str) -> tuple[str, str]:
@@ -575,7 +578,7 @@ class DecoderBodyWriter(BodyWriter):
         """Write the loop that reads the elements of an array."""
         items = self.new_variable(f"{step.name}_items")
         self._out.line(f"{items}: list[{step.annotation}] = []")
-        with self._out.block(f"for _ in range({step.count}):"):
+        with self._out.block(f"for _ in range({step.length}):"):
             self.write(list(step.steps))
             self.update_offset()
             self._out.line(f"{items}.append({step.element})")

@@ -59,6 +59,13 @@ class Layout:
         self._recursive: dict[str, bool] = {}
         self._weights: dict[str, int] = {}
         self._uses = self._count_uses()
+        self.has_empty_elements = any(
+            isinstance(type_, ir.Array | ir.FixedArray) and not self.min_size(type_.element)
+            for module in unit.modules.values()
+            for definition in module.definitions
+            for type_ in ir.types_in(definition)
+        )
+        """True if a decoder may come to an array of zero-size elements, even in another module."""
 
     # ------------------------------------------------------------------ references
 

@@ -38,7 +38,10 @@ MAX_DEPTH: Final = 256
 """Maximum nesting of recursive types. Linked lists do not count, as they are read in a loop."""
 
 MAX_EMPTY: Final = 1 << 16
-"""Maximum length of an array of zero-size elements, which the input size does not bound."""
+"""Maximum length of an array of zero-size elements, which the input size does not bound.
+
+All such arrays of a value together may have this many elements, plus one for each byte of input.
+"""
 
 BOOLS: Final = {0: False, 1: True}
 """The bool for each valid word. Any other word raises KeyError (§4.4)."""
@@ -416,3 +419,32 @@ def free_iteratively(kind: type, tail: str) -> None:
     if kind not in _tails:
         _tails[kind] = tail
         kind.__del__ = _unlink_nodes  # type: ignore[attr-defined]  # mypy does not know this method
+
+
+class EmptyElementsError(XdrError):
+    """A value has more zero-size elements than `MAX_EMPTY` allows."""
+
+
+class _CountingLimit(int):
+    """A `limit` that also counts the zero-size elements of a value.
+
+    `limit` is the only state that reaches all nested decoders, even those of other modules.
+    """
+
+    empty_left: int
+
+
+def counting_limit(limit: int, size: int) -> int:
+    """Return a `limit` for `count_empty`, to decode a value or a part of it from `size` bytes."""
+    if not isinstance(limit, _CountingLimit):
+        limit = _CountingLimit(limit)
+        limit.empty_left = MAX_EMPTY + size
+    return limit
+
+
+def count_empty(limit: Any, count: int) -> int:
+    """Count zero-size elements, and return `count`. Raises `EmptyElementsError`."""
+    limit.empty_left -= count
+    if limit.empty_left < 0:
+        raise EmptyElementsError(f"more than {MAX_EMPTY} zero-size elements in all arrays together")
+    return count

@@ -29,6 +29,7 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
     list_node,
     load_external,
     may_be_none,
+    minimum_size,
     mismatch,
     problem,
     resolve,
@@ -36,7 +37,7 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
     select_arm,
     to_integer,
 )
-from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
+from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT, count_empty, counting_limit
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -92,7 +93,7 @@ class _Decoder:
         self.types = types
         self.data = data
         self.unpacker = Unpacker(data)
-        self.limit = limit
+        self.limit = counting_limit(limit, len(data))
         self.values_left = max_values
         self.depth_inside = Recursion(types).depth_inside
         self.sizes: dict[int, int] = {}  # the cache of `minimum_size`
@@ -204,6 +205,8 @@ class _Decoder:
         if isinstance(concrete, xdr.Integer | xdr.Float) and concrete in _ANY_BITS:
             layout = f">{count}{_ANY_BITS[concrete][1]}"
             return list(unpack(layout, self._fixed_bytes(calcsize(layout), path)))
+        if not minimum_size(self.types, element, self.sizes):
+            count_empty(self.limit, count)
         elements = []
         for index in range(count):
             elements.append((yield self.read_value(element, (path, index), depth)))  # noqa: PERF401 (a comprehension cannot yield)

@@ -184,6 +184,34 @@ def test_array_of_zero_size_elements_is_limited(lists: ModuleType) -> None:
         lists.unpack_nothings((65537).to_bytes(4), 0, 4)
 
 
+MARKS = "struct mark { opaque reserved[0]; }; struct row { mark marks<>; };"
+
+
+@pytest.mark.parametrize(
+    ("page", "data"),
+    [
+        ("struct page { row rows<>; };", [1000] + [65536] * 1000),
+        ("struct page { row first; page *next; };", [60000, 1] * 1000 + [0, 0]),
+        ("struct page { page *left; row first; page *right; };", [1] * 99 + [0] + [60000, 0] * 100),
+        ("typedef mark many[1000]; struct page { many rows<>; };", [65536]),
+        ("typedef mark many[65536]; struct page { many rows[65536]; };", []),
+    ],
+    ids=["arrays", "list", "tree", "fixed in variable", "fixed in fixed"],
+)
+def test_zero_size_elements_are_limited_in_total(compile_text, page, data) -> None:
+    module = compile_text(MARKS + page)
+    with pytest.raises(XdrError, match="more than 65536 zero-size elements in all arrays"):
+        module.page.from_xdr(b"".join(word.to_bytes(4) for word in data))
+
+
+def test_each_value_may_have_many_zero_size_elements(compile_text) -> None:
+    module = compile_text(MARKS + "struct page { row rows<>; };")
+    few_in_each = module.page([module.row([module.mark(b"")] * 4)] * 20_000)
+    all_in_one = module.page([module.row([module.mark(b"")] * 65536)])
+    for page in (few_in_each, all_in_one, all_in_one):
+        assert module.page.from_xdr(page.to_xdr()) == page
+
+
 @covers_mapping_rows("`struct *p { ...; p next; };`")
 def test_list_syntax_of_old_rfcs(compile_text: CompileText) -> None:
     module = compile_text("struct *entries { string name<>; entries next; };")
