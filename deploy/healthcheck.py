@@ -41,7 +41,12 @@ def option_values(process: str, option: str) -> list[str]:
     words: list[str] = []
     for word in read_text(f"{process}/cmdline").split("\0"):
         if word.startswith("@"):
-            words += map(str.strip, read_text(os.path.join(process, "cwd", word[1:])).splitlines())
+            import json
+
+            # This is how kvd decodes the file, but -S keeps its package out of reach.
+            with open(os.path.join(process, "cwd", word[1:]), "rb") as file:
+                data = file.read()
+            words += map(str.strip, data.decode(json.detect_encoding(data), "replace").splitlines())
         else:
             words.append(word)
     values = [

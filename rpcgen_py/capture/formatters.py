@@ -179,12 +179,12 @@ _ROUNDING_ERROR: Final = 2e-6
 """Maximum error in a reply's timestamp, in seconds, from rounding the call's time and duration."""
 
 
-def read_trace(data: bytes) -> Iterator[Event]:
+def read_trace(text: str) -> Iterator[Event]:
     """Read the output of `rpcgen-py trace`. Yield problems, then messages sorted by time."""
     messages: list[tuple[float, RecordedMessage]] = []
-    for number, line in enumerate(data.splitlines(), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         try:
-            messages += list(_parse_trace_line(loads(line)))
+            messages += list(_parse_trace_line(loads(line))) if line.strip() else ()
         except (KeyError, TypeError, ValueError) as error:
             reason = str(error) if isinstance(error, ValueError) else "not written by trace"
             yield DecodingProblem(f"line {number}: {reason}")

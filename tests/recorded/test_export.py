@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from _sunrpc_stdlib.text_files import open_text
 from kvstore.cli.base.data_files import read_file
 from kvstore.json_fields import as_json
 from tests.recorded.cluster import POLICY, load_history
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.core
 
 @for_each_version
 def test_recorded_export_is_readable(files: Path) -> None:
-    with (files / "cluster/export.jsonl").open("rb") as file:
+    with open_text((files / "cluster/export.jsonl").open("rb")) as file:
         origin, records = read_file(file)
         items = [tuple(map(as_json, (r.namespace, r.key, r.value))) for r in records]
     assert origin.cluster_id

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM
 from kvstore import lock_keys
 from kvstore.cli.base.output import format_key_count, item_as_json, print_message
 from kvstore.json_fields import as_json
@@ -27,11 +28,11 @@ from kvstore.repair.saved_snapshot import MAGIC, SavedState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
-    from typing import BinaryIO
+    from typing import BinaryIO, TextIO
 
     from kvstore.item import Item
 
-MAX_LINE_BYTES: Final = 10 << 20
+MAX_LINE_LENGTH: Final = 10 << 20
 """Maximum length of a line. A value of 1.5 MiB fits, even if each byte is escaped as \\uXXXX."""
 
 NamespacedItem: TypeAlias = "tuple[bytes, Item]"
@@ -79,11 +80,11 @@ class Origin(NamedTuple):
     has_all_keys: bool = False
 
 
-def read_file(file: BinaryIO) -> tuple[Origin, Iterator[KeyRecord]]:
+def read_file(file: TextIO) -> tuple[Origin, Iterator[KeyRecord]]:
     """Return the origin and the records of a file in either format. Raises `ImportFileError`."""
-    first_line = file.readline(MAX_LINE_BYTES + 1)
-    if is_json_lines(first_line):
-        return _read_origin(first_line), read_json_lines(file)
+    first_line = file.readline(MAX_LINE_LENGTH + 1)
+    if is_json_lines(first_line.replace(STRAY, "")):
+        return _read_origin(_check_line(first_line, 1)), read_json_lines(file)
     if _ETCDCTL_START.match(first_line):
         head = first_line + file.read(_CHUNK_SIZE)
         match = _ETCDCTL_REVISION.search(head)
@@ -91,7 +92,7 @@ def read_file(file: BinaryIO) -> tuple[Origin, Iterator[KeyRecord]]:
         return origin, read_etcdctl_json(head, file)
     if not first_line:
         raise ImportFileError("the file is empty")
-    if first_line == MAGIC:
+    if first_line == MAGIC.decode():
         raise ImportFileError("this is a snapshot; use kvctl snapshot restore")
     raise ImportFileError(
         "line 1: unknown format; import reads the output of 'kvctl export' and 'etcdctl get "
@@ -140,6 +141,10 @@ class _Base64(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     base64: bytes
 
 
+_Scalar: TypeAlias = int | float | str | bool | None
+"""A field that is not imported. It cannot nest, so nothing in a file is deeper than its format."""
+
+
 class _Format(msgspec.Struct, frozen=True):
     """The part of the first line that all versions of the format share."""
 
@@ -156,10 +161,10 @@ class _Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value: str | _Base64 | None = None
     count: int | None = None
     namespace: str | _Base64 = ""
-    create_revision: object = None
-    mod_revision: object = None
-    key_version: object = None
-    lease: object = None
+    create_revision: _Scalar = None
+    mod_revision: _Scalar = None
+    key_version: _Scalar = None
+    lease: _Scalar = None
 
 
 class _Header(_Format, frozen=True, forbid_unknown_fields=True):
@@ -173,8 +178,8 @@ class _Header(_Format, frozen=True, forbid_unknown_fields=True):
     revision: int | None = None
     newest_revision: int | None = None
     policy: str | bool = False
-    prefix: object = None
-    key: object = None
+    prefix: str | _Base64 | None = None
+    key: str | _Base64 | None = None
 
 
 _DECODER: Final = msgspec.json.Decoder(_Line)
@@ -193,11 +198,11 @@ def json_lines(items: Iterable[NamespacedItem], header: dict[str, Any]) -> Itera
     yield encode({"count": count}) + b"\n"
 
 
-def is_json_lines(line: bytes) -> bool:
+def is_json_lines(line: str | bytes) -> bool:
     """Return whether `line` begins an export, in any version of the format."""
     try:
         return msgspec.json.decode(line, type=_Format).format.startswith("kvctl export")
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except (msgspec.MsgspecError, UnicodeError, RecursionError):
         return False
 
 
@@ -210,13 +215,22 @@ def is_export(head: bytes) -> bool:
 def read_saved_state(file: BinaryIO) -> SavedState:
     """Return the cluster and the revision of an export's keys, or no ids if it names none."""
     try:
-        header = msgspec.json.decode(file.readline(MAX_LINE_BYTES), type=_Header)
+        header = msgspec.json.decode(file.readline(MAX_LINE_LENGTH), type=_Header)
     except (msgspec.MsgspecError, UnicodeError):
         header = _Header()
     return {header.cluster_id} - {""}, header.revision or 0
 
 
-def _read_origin(first_line: bytes) -> Origin:
+def _check_line(line: str, number: int) -> str:
+    """Return a line. Raises `ImportFileError` if it is too long or has a stray byte."""
+    if len(line) > MAX_LINE_LENGTH:
+        raise ImportFileError(f"line {number}: longer than {MAX_LINE_LENGTH} characters")
+    if STRAY in line:
+        raise ImportFileError(f"line {number}: {STRAY_PROBLEM}")
+    return line
+
+
+def _read_origin(first_line: str) -> Origin:
     """Parse the first line of an export. Raises `ImportFileError`."""
     file_format = msgspec.json.decode(first_line, type=_Format).format
     if file_format != FORMAT:
@@ -226,14 +240,14 @@ def _read_origin(first_line: bytes) -> Origin:
         )
     try:
         header = msgspec.json.decode(first_line, type=_Header)
-    except (msgspec.MsgspecError, UnicodeError) as error:
+    except msgspec.MsgspecError as error:
         raise ImportFileError(f"line 1: invalid export record: {error}") from None
     revision = header.newest_revision or header.revision
     policy = header.policy if isinstance(header.policy, str) else PolicyStatus(header.policy)
     return Origin(revision, policy, header.cluster_id, "" in (header.prefix, header.key))
 
 
-def read_json_lines(file: BinaryIO) -> Iterator[KeyRecord]:
+def read_json_lines(file: TextIO) -> Iterator[KeyRecord]:
     """Yield the records of an export after the first line. Raises `ImportFileError`."""
     count: int | None = None
     number = 1
@@ -247,8 +261,8 @@ def read_json_lines(file: BinaryIO) -> Iterator[KeyRecord]:
                 key, value = _as_bytes(record.key), _as_bytes(record.value)
                 yield KeyRecord(key, value, location, namespace=_as_bytes(record.namespace))
                 continue
-        except (msgspec.MsgspecError, UnicodeError) as error:
-            if not (line.endswith(b"\n") or isinstance(error, msgspec.ValidationError)):
+        except msgspec.MsgspecError as error:
+            if not (line.endswith("\n") or isinstance(error, msgspec.ValidationError)):
                 raise ImportFileError(
                     f"{location}: the file is cut off here; export the keys again"
                 ) from None
@@ -266,12 +280,10 @@ def read_json_lines(file: BinaryIO) -> Iterator[KeyRecord]:
         )
 
 
-def _read_numbered_lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
+def _read_numbered_lines(file: TextIO) -> Iterator[tuple[int, str]]:
     """Yield the remaining lines that are not blank, with their line numbers, starting at 2."""
-    for number, line in enumerate(iter(lambda: file.readline(MAX_LINE_BYTES + 1), b""), 2):
-        if len(line) > MAX_LINE_BYTES:
-            raise ImportFileError(f"line {number}: longer than {MAX_LINE_BYTES} bytes")
-        if not line.isspace():
+    for number, line in enumerate(iter(lambda: file.readline(MAX_LINE_LENGTH + 1), ""), 2):
+        if not _check_line(line, number).isspace():
             yield number, line
 
 
@@ -280,23 +292,23 @@ def _as_bytes(text: str | _Base64) -> bytes:
 
 
 _CHUNK_SIZE: Final = 1 << 20
-_ETCDCTL_START: Final = re.compile(rb'\s*\{\s*("(header|kvs|more|count)"|$)')
-_ETCDCTL_REVISION: Final = re.compile(rb'"revision"\s*:\s*(\d{1,19})')
+_ETCDCTL_START: Final = re.compile(r'\s*\{\s*("(header|kvs|more|count)"|$)')
+_ETCDCTL_REVISION: Final = re.compile(r'"revision"\s*:\s*(\d{1,19})')
 
-_KVS_START: Final = re.compile(rb'"kvs"\s*:\s*\[')
+_KVS_START: Final = re.compile(r'"kvs"\s*:\s*\[')
 """The beginning of the list of keys. It cannot occur earlier, as the header has only numbers."""
 
-_KVS_ELEMENT: Final = re.compile(rb"[\s,]*(?:(\{[^{}]*\})|\])")
+_KVS_ELEMENT: Final = re.compile(r"[\s,]*(?:(\{[^{}]*\})|\])")
 """An element of the list or its end. Base64 contains no braces."""
 
 
 class _EtcdctlDump(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """etcd's `RangeResponse`. `count` is the number of keys in the range, whatever the limit."""
 
-    header: object = None
-    kvs: list[object] | None = None
+    header: dict[str, _Scalar] | None = None
+    kvs: tuple[()] | None = None
     more: bool = False
-    count: object = None
+    count: _Scalar = None
 
 
 class _EtcdctlPair(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -305,12 +317,12 @@ class _EtcdctlPair(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: bytes
     value: bytes | None = None
     lease: int = 0
-    create_revision: object = None
-    mod_revision: object = None
-    version: object = None
+    create_revision: _Scalar = None
+    mod_revision: _Scalar = None
+    version: _Scalar = None
 
 
-def read_etcdctl_json(head: bytes, file: BinaryIO) -> Iterator[KeyRecord]:
+def read_etcdctl_json(head: str, file: TextIO) -> Iterator[KeyRecord]:
     """Yield the records in the output of etcdctl. Raises `ImportFileError`."""
     decode = msgspec.json.Decoder(_EtcdctlPair).decode
     number, has_values = 0, False
@@ -318,8 +330,10 @@ def read_etcdctl_json(head: bytes, file: BinaryIO) -> Iterator[KeyRecord]:
         location = f"key {number} of kvs"
         try:
             pair = decode(element)
-        except (msgspec.MsgspecError, UnicodeError) as error:
+        except msgspec.MsgspecError as error:
             raise ImportFileError(f"{location}: invalid etcdctl record: {error}") from None
+        except UnicodeError:  # etcdctl writes a single line, so the key is the better location
+            raise ImportFileError(f"{location}: {STRAY_PROBLEM}") from None
         has_values |= pair.value is not None
         yield KeyRecord(pair.key, pair.value or b"", location, has_lease=pair.lease != 0)
     if number and not has_values:  # etcdctl prints the same if all values are empty
@@ -329,7 +343,7 @@ def read_etcdctl_json(head: bytes, file: BinaryIO) -> Iterator[KeyRecord]:
         )
 
 
-def _kvs_elements(data: bytes, file: BinaryIO) -> Iterator[bytes]:
+def _kvs_elements(data: str, file: TextIO) -> Iterator[str]:
     """Yield the text of each element of `kvs`."""
     while (match := _KVS_START.search(data)) is None:
         chunk = file.read(_CHUNK_SIZE)
@@ -345,26 +359,28 @@ def _kvs_elements(data: bytes, file: BinaryIO) -> Iterator[bytes]:
             data, position = _extend(data[position:], file.read(_CHUNK_SIZE)), 0
         elif match[1] is None:
             # Only a few fields surround the list, so the dump is small without its elements.
-            _check_complete(start + b"]" + data[match.end() :] + file.read(_CHUNK_SIZE))
+            _check_complete(start + "]" + data[match.end() :] + file.read(_CHUNK_SIZE))
             return
         else:
             yield match[1]
             position = match.end()
 
 
-def _extend(data: bytes, chunk: bytes) -> bytes:
+def _extend(data: str, chunk: str) -> str:
     if not chunk:
         raise ImportFileError("the file is cut off")
-    if len(data) > MAX_LINE_BYTES:
+    if len(data) > MAX_LINE_LENGTH:
         raise ImportFileError("not the output of etcdctl get --write-out=json")
     return data + chunk
 
 
-def _check_complete(data: bytes) -> None:
+def _check_complete(data: str) -> None:
     """Raise `ImportFileError` unless `data`, a dump without its keys, stands for a whole range."""
     try:
         dump = msgspec.json.decode(data, type=_EtcdctlDump)
-    except (msgspec.ValidationError, UnicodeError) as error:
+    except UnicodeError:
+        raise ImportFileError(f"outside of kvs: {STRAY_PROBLEM}") from None
+    except msgspec.ValidationError as error:
         raise ImportFileError(f"not the output of etcdctl get: {error}") from None
     except msgspec.DecodeError:
         raise ImportFileError("the file is cut off, or is not valid JSON") from None

@@ -85,7 +85,7 @@ def _policy_problem(origin: Origin, store: LowLevelStore, options: argparse.Name
             "the keys had a policy, and this cluster may have another one; to compare them, add "
             "--cluster-key-file"
         )
-    if policy == origin.policy:
+    if str(policy).splitlines() == str(origin.policy).splitlines():  # whatever their line ends
         return ""
     command = (
         f"save the export as FILE, and run kvctl --server={quote(options.server)} policy set FILE"

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from _sunrpc_stdlib.cmdline import add_option, cell
 from _sunrpc_stdlib.cmdline.variables import check_variable
+from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM, decode_text, open_text
 from kvstore.cli.base.arguments import OneOf
 from kvstore.cli.base.connections import open_admin, open_admin_as_user
 from kvstore.cli.base.data_files import ImportFileError, PolicyStatus, read_file
@@ -41,6 +42,7 @@ from kvstore.service.policy import (
     read_policy,
 )
 from kvstore.service.procedures import single_key_range
+from kvstore.service.subjects import normalize_subject
 from rpcgen_py import Identity, Peer, ProcessCredentials
 
 assert sys.platform != "win32"  # noqa: S101 (for mypy; `main` does not import this on Windows)
@@ -147,7 +149,7 @@ def _exported_policy(path: Path) -> str | None:
     try:
         if not path.is_file():  # a pipe can be read only once
             return None
-        with path.open("rb") as file:
+        with open_text(path.open("rb")) as file:
             origin, _ = read_file(file)
     except (OSError, ImportFileError):  # `read_policy` reports what is wrong
         return None
@@ -170,8 +172,7 @@ def run_policy_edit(options: argparse.Namespace) -> None:
         path = Path(name)
         try:
             _run_editor(editor, name)
-            text = path.read_text("utf-8")
-            if text == original:
+            if decode_text(path.read_bytes()).splitlines() == original.splitlines():
                 print_message("the policy is unchanged")
             else:
                 with interruptible():
@@ -182,7 +183,7 @@ def run_policy_edit(options: argparse.Namespace) -> None:
         except SignalInterrupt:
             print_message(f"interrupted; the policy may have changed; your text is in {name}")
             raise
-        except (OSError, PolicyError, UnicodeDecodeError) as error:
+        except (OSError, PolicyError) as error:
             raise InvalidRequestError(f"{error}; your text is in {name}") from error
         path.unlink()
 
@@ -257,7 +258,10 @@ def _caller_identity(caller: str, host: str) -> Identity:
     except ValueError:
         raise InvalidRequestError(f"--from={host}: not an IP address") from None
     if "=" in caller:
-        return Identity(0, Peer("tcp", address, certificate=caller))
+        try:
+            return Identity(0, Peer("tcp", address, certificate=normalize_subject(caller)))
+        except ValueError as error:
+            raise InvalidRequestError(str(error)) from None
     if "@" in caller or caller.startswith("account:"):
         return Identity(0, Peer("tcp", address), principal=caller.removeprefix("account:"))
     with suppress(ValueError):
@@ -278,7 +282,7 @@ def _caller_identity(caller: str, host: str) -> Identity:
 
 def run_policy_password(options: argparse.Namespace) -> None:
     """Hash a password from the terminal or from standard input."""
-    from kvstore.service.accounts import hash_password
+    from kvstore.service.accounts import MAX_PASSWORD_LENGTH, hash_password
 
     if sys.stdin.isatty():
         from getpass import getpass
@@ -287,7 +291,11 @@ def run_policy_password(options: argparse.Namespace) -> None:
         if getpass("Repeat the password: ") != text:
             raise InvalidRequestError("the passwords differ; try again")
     else:
-        text = _checked_password(sys.stdin.readline().rstrip("\r\n"))
+        with open_text(sys.stdin.buffer) as file:
+            line = file.readline(MAX_PASSWORD_LENGTH + 1)
+        if STRAY in line:
+            raise InvalidRequestError(f"standard input: line 1: {STRAY_PROBLEM}")
+        text = _checked_password(line.removesuffix("\n"))
     hashed = hash_password(text)
     print_result(options, {"password": hashed}, hashed)
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
 import msgspec
 from msgspec import Meta, Struct, field
 
+from _sunrpc_stdlib.text_files import TextError, check_text, decode_text, read_limited
 from kvstore._generated import kv
 from kvstore.cli import format_change_result
 from kvstore.cli.base.arguments import (
@@ -116,14 +117,14 @@ EXAMPLE: Final = (
 )
 
 
-def parse(text: str | bytes) -> kv.kv_txn_op:
+def parse(text: str) -> kv.kv_txn_op:
     """Return the transaction. Raises `InvalidRequestError`, which names the field."""
-    if text.strip()[:1] not in ("{", "[", b"{", b"["):  # perhaps etcdctl's own format
+    if text.strip()[:1] not in ("{", "["):  # perhaps etcdctl's own format
         raise InvalidRequestError(f"write the transaction in JSON, such as {EXAMPLE}")
     try:
         transaction = msgspec.json.decode(text, type=_Transaction)
         json.loads(text, object_pairs_hook=_reject_duplicates)  # msgspec keeps only the last one
-    except (msgspec.MsgspecError, UnicodeError) as error:
+    except msgspec.MsgspecError as error:
         raise InvalidRequestError(f"not a transaction in JSON: {error}") from None
     except RecursionError:
         raise InvalidRequestError("the JSON is nested too deeply") from None
@@ -267,14 +268,14 @@ def run_txn(options: argparse.Namespace) -> ExitCode:
     return ExitCode.SUCCESS if result.succeeded else ExitCode.NEGATIVE_RESULT
 
 
-def _read_text(options: argparse.Namespace) -> bytes:
+def _read_text(options: argparse.Namespace) -> str:
     with open_input(options.file) as file:
         if file.isatty():
             print_message(f"reading a transaction in JSON, such as {EXAMPLE}")
-        data = file.read(READ_LIMIT + 1)
-    if len(data) > READ_LIMIT:
-        raise InvalidRequestError(f"the text is longer than {READ_LIMIT} bytes")
-    return data
+        try:
+            return check_text(decode_text(read_limited(file, READ_LIMIT)))
+        except TextError as error:
+            raise InvalidRequestError(f"{options.file}: {error}") from None
 
 
 def _results_with_wants(

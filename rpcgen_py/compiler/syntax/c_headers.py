@@ -126,8 +126,7 @@ class CHeaders:
 
     def read(self, code: str, other_macros: Iterable[str]) -> CDefinitions:
         """Preprocess C code. `other_macros` may be defined before any of its lines."""
-        text = code.encode("utf-8", "surrogateescape")
-        source = SourceFile(Path("headers.c").absolute(), "headers.c", text)
+        source = SourceFile(Path("headers.c").absolute(), "headers.c", code)
         run = _HeaderRun(source, self._sources, self._include_dirs, other_macros)
         headers = run.preprocess(self._defines)
         position = Position(source, 0)

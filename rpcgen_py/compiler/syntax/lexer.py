@@ -11,6 +11,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from _sunrpc_stdlib.pickling import PicklableError
+from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM
 from rpcgen_py.compiler.source import Position
 
 if TYPE_CHECKING:
@@ -76,11 +77,13 @@ def lex(raw: Sequence[RawToken], report: Report) -> list[Token]:
 
 
 def _convert(raw: RawToken, previous: Token | None, report: Report) -> Token | None:
-    if _is_percent_line(raw):
+    if STRAY in raw.text:
+        report.add(raw.position, STRAY_PROBLEM)
+    if _is_percent_line(raw) or raw.text == STRAY:
         return None
     match raw.kind:
         case "CPP_ID":
-            return _convert_word(raw, previous, report)
+            return Token("word", raw.text, raw.position, raw.macro)
         case "CPP_INTEGER":
             return _convert_number(raw, report)
         case "CPP_STRING" | "CPP_CHAR":
@@ -102,14 +105,6 @@ def _unquote(raw: RawToken) -> str:
     quote = text[-1]  # the first character may be the prefix of L'a'
     _, _, rest = text.partition(quote)
     return rest.removesuffix(quote)
-
-
-def _convert_word(raw: RawToken, previous: Token | None, report: Report) -> Token | None:
-    if previous is not None and previous.kind == "number" and _is_adjacent(previous, raw):
-        message = f"'{previous.text}{raw.text}' is neither a number nor a name"
-        report.add(previous.position, message)
-        return None
-    return Token("word", raw.text, raw.position, raw.macro)
 
 
 def _convert_punctuator(raw: RawToken, previous: Token | None, report: Report) -> Token | None:
@@ -135,7 +130,9 @@ def _convert_number(raw: RawToken, report: Report) -> Token:
         report.add(raw.position, f"a number has at most {MAX_DIGITS} digits")
         digits = "0"
     elif not _NUMBER.fullmatch(digits):
-        report.add(raw.position, f"expected octal digits after the 0 of '{digits}'")
+        message = f"'{raw.text}' is neither a number nor a name"
+        octal_message = f"expected octal digits after the 0 of '{digits}'"
+        report.add(raw.position, octal_message if digits.isdigit() else message)
         digits = "0"
     return Token("number", digits, raw.position, raw.macro)
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from io import BytesIO, TextIOWrapper
+from io import BufferedReader, BytesIO, TextIOWrapper
 from typing import Any
 from unittest.mock import patch
 
@@ -107,7 +107,7 @@ def run_scripted(
     script: Script, *arguments: str, stdin: bytes = b"", **variables: str
 ) -> tuple[subprocess.CompletedProcess[bytes], Any]:
     """Run kvctl in-process against a scripted server; return its result and the calls it made."""
-    standard_input = TextIOWrapper(BytesIO(stdin))
+    standard_input = TextIOWrapper(BufferedReader(BytesIO(stdin)))
     with (
         serving(script) as (server, scripted),
         patch.object(sys, "stdin", standard_input),

@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 import kvstore
+from _sunrpc_stdlib.text_files import decode_text
 from kvstore._generated import kv
 from kvstore.cli.base.data_files import ImportFileError, json_lines, read_file
 from kvstore.repair.saved_snapshot import MAGIC
@@ -436,13 +437,13 @@ ROWS = st.lists(st.tuples(DATA, DATA, DATA), max_size=5)
 
 
 def read(data: bytes) -> list[tuple[bytes, bytes]]:
-    return [(record.key, record.value) for record in read_file(io.BytesIO(data))[1]]
+    return [(record.key, record.value) for record in read_file(io.StringIO(decode_text(data)))[1]]
 
 
 @given(ROWS)
 def test_json_lines_round_trip(rows: list[tuple[bytes, bytes, bytes]]) -> None:
     items = [(namespace, item(key, value, lease=7)) for namespace, key, value in rows]
-    _, records = read_file(io.BytesIO(b"".join(json_lines(items, {"revision": 5}))))
+    _, records = read_file(io.StringIO(b"".join(json_lines(items, {"revision": 5})).decode()))
     assert [(record.namespace, record.key, record.value) for record in records] == rows
 
 

@@ -270,7 +270,7 @@ def test_encrypted_secret_key_needs_password(password: str, tmp_path: Path) -> N
         (f"{ALICE} {PUBLIC}:{SECRET}\n", 0o640, "others can read the secret key; run: chmod 600"),
         (f"\n{ALICE} {PUBLIC[1:]}\n", 0o600, "line 2: not a key"),
         (f"{ALICE} {PUBLIC}:{SECRET[1:]}\n", 0o600, "line 1: not a key"),
-        ("\udcff\n", 0o600, "line 1: not a key"),
+        ("\udcff\n", 0o600, "line 1: this is not valid UTF-8"),
     ],
 )
 def test_invalid_key_file_is_rejected(text: str, mode: int, complaint: str, tmp_path: Path) -> None:

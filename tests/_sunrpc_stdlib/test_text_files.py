@@ -1,0 +1,39 @@
+"""Decoding of users' text, which all readers share."""
+
+from __future__ import annotations
+
+import io
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from _sunrpc_stdlib.text_files import TextError, check_text, decode_text, read_limited
+
+pytestmark = pytest.mark.core
+
+LINES = st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\0\r\n\ufeff")))
+
+
+@given(LINES, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]), st.sampled_from(["\n", "\r\n"]))
+def test_text_survives_saving(lines, encoding, line_end):
+    assert check_text(decode_text(line_end.join(lines).encode(encoding))) == "\n".join(lines)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"a\r\n\xef\xbf\xbd\ncaf\xe9\n",
+        "a\nb\nc".encode("utf-16")[:-1],
+        "a\nb\n\ud800c\n".encode("utf-16", "surrogatepass"),
+    ],
+)
+def test_stray_byte_is_reported_with_its_line(data):
+    with pytest.raises(TextError, match=r"^line 3: this is not valid UTF-8 or UTF-16"):
+        check_text(decode_text(data))
+
+
+def test_limit_is_exact():
+    assert read_limited(io.BytesIO(b"abc"), 3) == b"abc"
+    with pytest.raises(TextError, match="longer than 3 bytes"):
+        read_limited(io.BytesIO(b"abcd"), 3)
