@@ -120,6 +120,14 @@ def test_chat_reports_unreadable_input(name: str) -> None:
     assert result.returncode == 2
 
 
+def test_chat_refuses_endless_line(name: str) -> None:
+    with Path("/dev/zero").open() as endless:
+        words = [command("ipc_suite"), "chat", "ann", f"--room={name}"]
+        result = fork_server.run(words, stdin=endless, text=True)
+    assert "a line is longer than 16777216 characters" in result.stderr
+    assert result.returncode == 2
+
+
 def wait_until_reading(process: subprocess.Popen[str]) -> None:
     """Send an empty line to a process, and wait until it has read it."""
     stdin = process.stdin
