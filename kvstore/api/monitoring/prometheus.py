@@ -109,8 +109,9 @@ class NodeMetrics(Collector):
             "6 other cluster, 7 slow disk.",
             labels=("node", "kind"),
         )
-        for alarm in self._engine.alarms:
-            alarms.add_metric((str(alarm.node_id), str(alarm.kind)), 1)
+        # A series may appear only once, and the alarms of all etcd members have the same node id.
+        for node_id, kind in sorted({(alarm.node_id, alarm.kind) for alarm in self._engine.alarms}):
+            alarms.add_metric((str(node_id), str(kind)), 1)
         yield alarms
         reachable = GaugeMetricFamily(
             "kvd_member_reachable",
@@ -125,14 +126,13 @@ class NodeMetrics(Collector):
             "Committed entries that the member does not have on disk yet, from the leader only.",
             labels=("node",),
         )
-        engine = self._engine
-        members = () if replica is None else engine.members()  # etcd has its own
+        members = () if replica is None else self._engine.members()  # etcd has its own
         for member in members:
             reachable.add_metric((str(member.id),), member.reachable)
             voters.add_metric((str(member.id),), member.voter)
         yield reachable
         yield voters
-        if replica is not None and engine.is_leader:
+        if replica is not None and self._engine.is_leader:
             for member in members:
                 if member.match_index:  # or else the lag is unknown, and has no sample
                     entries = max(replica.commit_index - member.match_index, 0)

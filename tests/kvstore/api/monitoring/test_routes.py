@@ -65,6 +65,7 @@ async def test_livez_and_readyz_differ() -> None:
 async def test_metrics_have_the_prometheus_format() -> None:
     node = FakeNode(node_id=2, leader=1)
     node.unreachable = {3}
+    node.state_machine.alarms *= 3  # as when all members of etcd are full
     service = KvService(node)
     await call_service(service, "KV_GET")
     await call_service(service, "KV_GET", head=header(cluster_id=1))
@@ -76,6 +77,7 @@ async def test_metrics_have_the_prometheus_format() -> None:
         for family in text_string_to_metric_families(text)
         for sample in family.samples
     }
+    assert len(samples) == sum(not line.startswith("#") for line in text.splitlines())
     get_label = ("procedure", "KV_GET")
     assert samples["kvd_requests_total", ("code", "ok"), get_label] == 1
     assert samples["kvd_requests_total", ("code", "wrong_cluster"), get_label] == 1
