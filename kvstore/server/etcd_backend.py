@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import kv
 from kvstore.engine.cluster.peers.discovery import StartupError
-from kvstore.engine.etcd.client import EtcdClient, PermissionDeniedError
+from kvstore.engine.etcd.client import EtcdClient
 from kvstore.engine.etcd.engine import EtcdEngine
+from kvstore.engine.etcd.errors import PermissionDeniedError
 from kvstore.engine.etcd.operations import EtcdOperations
 from kvstore.mvcc.command_results import RequestError, TxnDone
 from kvstore.mvcc.log_commands import replace_policy

@@ -19,7 +19,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
-from kvstore.engine.etcd.client import RANGE, WATCH, MemberUnavailableError, rejection
+from kvstore.engine.etcd.client import RANGE, WATCH
+from kvstore.engine.etcd.errors import MemberUnavailableError, rejection
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator
