@@ -11,7 +11,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.recorded import cluster, ipc_files, messages, module, state, storage
+from tests.recorded import (
+    cluster,
+    etcd_keys,
+    ipc_files,
+    local_cluster,
+    messages,
+    module,
+    state,
+    storage,
+)
 from tests.recorded.versions import HERE, PROJECT, THIS_VERSION
 
 CHANGELOG = PROJECT / "CHANGELOG.md"
@@ -31,7 +40,8 @@ def update_files(recorded: Path, fresh: Path) -> list[Path]:
     """
     old, new = _read_files(recorded), _read_files(fresh)
     changed = sorted(path for path in old | new if old.get(path) != new.get(path))
-    has_same_formats = {path.parts[0] for path in changed} <= {"cluster", "ipc", "_generated"}
+    unrelated = {"ipc", "_generated", "etcd", "local_cluster"}
+    has_same_formats = {path.parts[0] for path in changed} <= {"cluster", *unrelated}
     if has_same_formats and cluster.has_same_outline(recorded, fresh):
         changed = [path for path in changed if path.parts[0] != "cluster"]
     for path in changed:
@@ -53,7 +63,7 @@ def main() -> None:
         )
     with tempfile.TemporaryDirectory() as temporary:
         fresh = Path(temporary, THIS_VERSION)
-        for part in (messages, storage, state, ipc_files, module, cluster):
+        for part in messages, storage, state, ipc_files, module, local_cluster, etcd_keys, cluster:
             part.write_files(fresh)
         changed = update_files(HERE / THIS_VERSION, fresh)
     for path in changed:

@@ -9,14 +9,14 @@ import pytest
 
 from ipc_suite import MappedDatabase, RecordFile
 from tests.recorded.ipc_files import CONTENT
-from tests.recorded.versions import HERE, VERSIONS
+from tests.recorded.versions import RELEASED_COMMIT, VERSIONS
 
 pytestmark = pytest.mark.core
 
 KINDS = {"records": RecordFile, "database": MappedDatabase}
 
-BEFORE_LOG = HERE / "4ff6f1238"
-"""Files with an "ipcmapd2" database, which does not mark deletes. They are never recorded again."""
+BEFORE_LOG = RELEASED_COMMIT
+"""Files with an "ipcmapd2" database, which does not mark deletes."""
 
 
 @pytest.mark.parametrize("files", [BEFORE_LOG, *VERSIONS], ids=lambda path: path.name)

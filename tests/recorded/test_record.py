@@ -64,6 +64,8 @@ def test_failure_changes_nothing(recorded: Path, monkeypatch: pytest.MonkeyPatch
     [
         ("_generated/library.py", False),
         ("ipc/records", False),
+        ("etcd/changes.jsonl", False),
+        ("local_cluster/cluster.json", False),
         ("messages.jsonl", True),
         ("state.txt", True),
         ("storage/directory.txt", True),
