@@ -23,8 +23,8 @@ _TLS_ERRORS: Final = {
     "UnknownIssuer": "its certificate is from an unknown CA; add that CA to tls-ca",
     "Signature": "its signature is wrong or weak; check tls-ca, and avoid SHA-1 and RSA below 2048",
     "KeyMismatch": "tls-key is not the key of tls-cert; replace both files",
-    "private key": "tls-key is unsupported; use ECDSA, Ed25519, or RSA with at least 2048 bits",
-    "tls_cert|tls_ca|CA cert": "its files must be whole and in PEM format, without a passphrase",
+    "parse private key": "tls-key is unsupported; use EC, Ed25519, or RSA with at least 2048 bits",
+    "^Failed to parse|^tls_ca_cert": "its files must be whole, in PEM format, without a passphrase",
     "^channel closed$": "it closed the new connection; it may need TLS or a client certificate",
 }
 """Patterns of the library's errors, and what we say instead. It is stricter than etcdctl."""

@@ -117,7 +117,7 @@ async def test_old_pair_serves_until_new_one_is_whole(
     """The new pair is a stranger's, so etcd shows which one is in use."""
     etcd = await asyncio.to_thread(partial(etcd_cluster, authority=authority()))
     old, new = authority().client, Authority(tmp_path, "Another Authority").client
-    files = TlsOptions(ca=old.ca, cert=str(tmp_path / "cert"), key=str(tmp_path / "key"))
+    files = TlsOptions(ca=old.ca, cert=str(tmp_path / "cert"), key=str(tmp_path / "tls_cert.key"))
     client = EtcdClient(replace(etcd.options, tls=files))
     assert await fails_with(client, "No such file")
     shutil.copyfile(old.cert, files.cert)
