@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+_SPARE_WIDTH: Final = 80
+"""The number of characters by which a column may be wider than twice its average cell."""
+
 
 def table(titles: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """Return rows in aligned columns below their titles, with control characters escaped."""
+    """Return rows in aligned columns below their titles, with control characters escaped.
+
+    A cell that is far wider than the others shifts the rest of its own row instead of widening the
+    column, so that the size of a table is proportional to its data.
+    """
     cells = [[*titles], *([cell(value) for value in row] for row in rows)]
     for column in range(len(titles) - 1):  # the last one needs no padding, and may be very wide
-        width = max(_width(row[column]) for row in cells)
-        for row in cells:
-            row[column] += " " * (width - _width(row[column]))
+        widths = [_width(row[column]) for row in cells]
+        limit = 2 * sum(widths) / len(widths) + _SPARE_WIDTH
+        column_width = max(width for width in widths if width <= limit)
+        for row, width in zip(cells, widths, strict=True):
+            row[column] += " " * (column_width - width)
     return "\n".join("  ".join(row).rstrip() for row in cells)
 
 
