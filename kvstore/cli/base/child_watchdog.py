@@ -26,7 +26,6 @@ unless the last byte was `DETACH`.
 from __future__ import annotations
 
 import ctypes
-import errno
 import os
 import signal
 import struct
@@ -228,12 +227,10 @@ def _exec_command(command: list[bytes], socket: int) -> NoReturn:
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    try:
-        os.execvp(command[0], command)  # noqa: S606 (the user's own command)
-    except OSError as error:
-        _send_number(socket, -(error.errno or 1))
-    except ValueError:  # the first word is empty
-        _send_number(socket, -errno.ENOENT)
+    # Unlike `os.execvp`, the C library passes a script without `#!` to the shell, as env(1) does.
+    arguments = (ctypes.c_char_p * (len(command) + 1))(*command)  # the last one stays NULL
+    ctypes.CDLL(None, use_errno=True).execvp(command[0], arguments)
+    _send_number(socket, -ctypes.get_errno())
     os._exit(127)
 
 

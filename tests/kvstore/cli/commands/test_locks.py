@@ -119,6 +119,22 @@ def test_missing_command(name: str, tmp_path: Path) -> None:
     assert len(scripted.calls["LEASE_REVOKE"]) == 1
 
 
+@pytest.mark.parametrize("words", ["lock job", "watch --rev=6 --count=1 k --"])
+def test_script_needs_no_interpreter_line(words: str, tmp_path: Path) -> None:
+    """It also wins over a program of the same name later in PATH, here `true`."""
+    (script := tmp_path / "true").write_text('echo "got $1"\n')
+    script.chmod(0o755)
+    event = kv.kv_event(kind=kv.KV_EVENT_PUT, item=item(b"k", mod_revision=6), previous=None)
+    events = {"events": (event,), "next": kv.kv_watch_position(revision=7, offset=0)}
+    replies = free_lock_script() if "lock" in words else {"WATCH": events}
+    path = f"{tmp_path}:{os.environ['PATH']}"
+    for name in (str(script), script.name):
+        with serving(replies) as (server, _):
+            result = kvctl(*words.split(), name, "a b", server=server, PATH=path)
+        assert (result.returncode, result.stderr) == (0, b"")
+        assert result.stdout.endswith(b"got a b\n")
+
+
 def test_exit_codes_of_kvctl_and_command(kvd: Kvd, tmp_path: Path) -> None:
     (tmp_path / "data").touch()
     with kvstore.connect(kvd.server) as store, store.lock("taken"):
