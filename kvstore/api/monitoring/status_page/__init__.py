@@ -5,5 +5,5 @@
              overview ◄────────────┤ the same for all viewers, computed once a second at most
              hot_keys ◄────────────┘ the names of keys, only for viewers who may see them
 
-Nothing is computed unless someone has the page open.
+Unless someone has the page open, the node only records one point of the graphs each second.
 """
