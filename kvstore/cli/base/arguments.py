@@ -35,7 +35,6 @@ _ADVICE: Final = {
     "use kvctl get KEY --count": "exists",
     "use kvctl get PREFIX --prefix --keys-only": "keys, scan",
     "use kvctl get '' --prefix --count": "dbsize",
-    "use kvctl get KEY -o json, which shows its lease, and kvctl lease ttl ID": "ttl",
     "use kvctl ls, or kvctl get PREFIX --prefix": "dir, list",
     "use kvctl get KEY, once for each key": "mget",
     "use kvctl get KEY END, or kvctl get '' --prefix for all keys": "range",

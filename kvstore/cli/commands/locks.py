@@ -1,11 +1,11 @@
-"""`kvctl lock`, `elect` and `lease`, with output modelled on etcdctl's."""
+"""`kvctl lock`, `elect`, `lease` and `ttl`, with output modelled on etcdctl's."""
 
 from __future__ import annotations
 
 import os
 import time
-from contextlib import ExitStack
-from math import inf
+from contextlib import ExitStack, suppress
+from math import ceil, inf
 from typing import TYPE_CHECKING, Any
 
 from _sunrpc_stdlib.cmdline import add_option, cell, seconds, seconds_or_zero
@@ -338,3 +338,28 @@ def run_lease_list(options: argparse.Namespace) -> None:
         write(f"found {len(leases)} leases\n".encode())
         for lease in leases:
             write(format_lease_id(lease.lease).encode() + b"\n")
+
+
+def configure_ttl(parser: CommandParser) -> None:
+    """Add the arguments of `ttl`."""
+    parser.add_argument("key", metavar="KEY")
+    parser.examples = ("kvctl ttl sessions/alice",)
+
+
+def run_ttl(options: argparse.Namespace) -> ExitCode:
+    """Print a key's whole seconds left, or "never". The exit code is 1 if it does not exist.
+
+    A key without a lease gets no -1, which means "permanent" in Redis, but "expired" in etcd.
+    """
+    fields: dict[str, Any] = {"lease": None, "granted_ttl": None, "ttl": None}
+    lost_lease = None
+    with open_store(options) as store:
+        while (item := store.get(os.fsencode(options.key))) and item.lease != lost_lease:
+            with suppress(LeaseNotFoundError):
+                if item.lease:
+                    lease = store.lease_ttl(item.lease)
+                    fields = _lease_as_json(item.lease, lease.granted_ttl, lease.ttl)
+                print_result(options, fields, str(ceil(fields["ttl"])) if item.lease else "never")
+                return ExitCode.SUCCESS
+            lost_lease = item.lease  # the key has expired meanwhile, or has a new lease
+    return print_failure("no such key")

@@ -109,6 +109,7 @@ TTL = {
     "keys": (kv.kv_lease_key(key=b"a"), kv.kv_lease_key(key=b"b")),
     "more": False,
 }
+LEASED = item(b"k", lease=LEASE)
 LEASES = (kv.kv_lease_info(lease=LEASE, granted_ttl_ms=60000, ttl_ms=1000),)
 TXN = b"""{"compare": [{"key": "k", "target": "value", "value": "v"}],
  "success": [{"put": {"key": "k", "value": "w", "previous": true}},
@@ -189,6 +190,15 @@ CASES = [
     Case("lease timetolive 32695410dcc0ca06 --keys", {"LEASE_TTL": TTL},
          "lease 32695410dcc0ca06 granted with TTL(60s), remaining(41.5s), attached keys(*a b])\n"),
     Case("lease timetolive dead", {"LEASE_TTL": UNKNOWN_LEASE}, "", 1, "kvctl: *\n"),
+    Case("ttl k", {"LEASE_TTL": TTL, "GET": LEASED}, "42\n", call={"lease": LEASE}),
+    Case("ttl k -o json", {"LEASE_TTL": TTL, "GET": LEASED},
+         '{"lease": "32695410dcc0ca06", "granted_ttl": 60.0, "ttl": 41.5}\n'),
+    Case("ttl permanent", {"LEASE_TTL": TTL, "GET": item(b"k")}, "never\n", call=NO_CALL),
+    Case("ttl permanent -o json", {"GET": item(b"k")},
+         '{"lease": null, "granted_ttl": null, "ttl": null}\n'),
+    Case("ttl expired", {"GET": LEASED, "LEASE_TTL": UNKNOWN_LEASE}, "", 1, "kvctl: no such key\n"),
+    Case("ttl replaced", {"GET": [item(b"k", lease=5), LEASED], "LEASE_TTL": [UNKNOWN_LEASE, TTL]},
+         "42\n"),
     Case("lease list", {"LEASE_LIST": {"leases": LEASES, "more": False}},
          "found 1 leases\n32695410dcc0ca06\n"),
     *(

@@ -54,6 +54,8 @@ ROWS = (
     Row("del app/ --prefix", "write", "app/"),
     Row("ls app/", "read", "app/"),
     Row("history app/a", "read", "app/a"),
+    Row("ttl leased", "read lease", "leased"),
+    Row("ttl app/a", "read", "app/a"),
     Row("txn txn.json", "read write", "app/a"),
     Row("watch app/a --rev={newest} --count=1", "read", "app/a"),
     Row("lease grant 600", "lease"),
