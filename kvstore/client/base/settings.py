@@ -6,8 +6,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 from kvstore._generated import kv
+from kvstore.client.base.rpcbind import parse_server
 from kvstore.errors import InvalidRequestError
-from rpcgen_py import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -99,7 +99,7 @@ class Settings(NamedTuple):
 
         TLS that is only preferred does not count, because the connection may lack it.
         """
-        transport = parse_address(address).transport
+        transport = parse_server(address).transport
         return "tls" if transport == "tcp" and self.tls and self.tls.options.required else transport
 
     def _log_in(self, address: str, connection: Connection) -> None:
@@ -142,7 +142,7 @@ def credentials_for(
     """
     if not isinstance(auth, str):
         return auth
-    parsed = parse_address(address)
+    parsed = parse_server(address)
     return None if parsed.transport == "unix" else _ticket_for(parsed.host, encrypted=encrypted)
 
 
