@@ -15,6 +15,7 @@ from msgspec import Struct
 from kvstore._generated import kv
 from kvstore.client.base.flow import Sleep
 from kvstore.client.base.members import Members
+from kvstore.client.base.rpcbind import parse_server
 from kvstore.errors import (
     CompactedError,
     DeadlineExceededError,
@@ -35,7 +36,6 @@ from kvstore.errors import (
     UnknownResultError,
     WrongClusterError,
 )
-from rpcgen_py import parse_address
 from rpcgen_py.lowlevel import RotatingAddress
 
 if TYPE_CHECKING:
@@ -366,7 +366,7 @@ def _has_name(address: str) -> bool:
 
     `localhost` is one node, and another user may listen at its second address.
     """
-    host = parse_address(address).host
+    host = parse_server(address).host
     return ":" not in host and host.strip("0123456789.") not in {"", "localhost"}
 
 
