@@ -13,6 +13,7 @@ from _sunrpc_stdlib.cmdline import add_option
 from _sunrpc_stdlib.cmdline.variables import check_variable, read_variable
 from kvstore.cli.base.exit_codes import ExitCode, describe_error, exit_code_for
 from kvstore.cli.base.output import print_message
+from kvstore.client.base.validation import server_addresses
 from kvstore.errors import InvalidRequestError, KvError, NodeUnreachableError, PermissionDeniedError
 from rpcgen_py.security_arguments import client_tls
 
@@ -46,8 +47,6 @@ def open_store(
     """
     from kvstore.cli.base.store import LowLevelStore
 
-    if servers and _needs_port(servers):
-        servers, *_ = resolve_servers(argparse.Namespace(server=servers, timeout=options.timeout))
     return LowLevelStore(*_store_arguments(options, servers, namespace))
 
 
@@ -84,7 +83,7 @@ def _store_arguments(
             "KVCTL_NAMESPACE"
         )
     addresses, timeout, settings = parse_store_arguments(
-        servers or resolve_servers(options), **arguments
+        servers or parse_servers(options), **arguments
     )
     # Use only the servers that the user named: a command may report their state.
     settings = settings._replace(follows_members=False, on_outage=partial(_print_outage, options))
@@ -180,7 +179,7 @@ def open_admin(
     """
     from kvstore.client.admin import Admin
 
-    servers = [server] if server else resolve_servers(options)
+    servers = [server] if server else parse_servers(options)
     key = _read_cluster_key(options) if options.cluster_key_file or _has_tcp(servers) else None
     tls = client_tls(options)
     return Admin(servers, key=key, timeout=options.timeout, cluster_id=cluster_id, tls=tls)
@@ -196,7 +195,7 @@ def open_admin_as_user(options: argparse.Namespace, server: str | None = None) -
 
     settings = connect_arguments(options)
     return Admin(
-        server or resolve_servers(options),
+        server or parse_servers(options),
         key=_read_cluster_key(options) if options.cluster_key_file else None,
         timeout=options.timeout,
         auth=settings["auth"],
@@ -229,75 +228,16 @@ def _read_cluster_key(options: argparse.Namespace) -> bytes:
         ) from None
 
 
-def resolve_servers(options: argparse.Namespace, *, keep_all: bool = False) -> list[str]:
-    """Return the addresses of all servers in the options. rpcbind provides missing ports.
-
-    Skip hosts whose rpcbind does not reply, unless there are no others. With `keep_all`, return
-    them without a port instead, so that opening their store fails. Raises
-    `InvalidRequestError`, `NodeUnreachableError`.
-    """
+def parse_servers(options: argparse.Namespace) -> list[str]:
+    """Return the addresses in `--server`. Raises `InvalidRequestError`."""
     servers = [text.strip() for text in check_variable(options.server).split(",") if text.strip()]
     if not servers:
         raise InvalidRequestError("--server is empty; name a node, such as localhost:9001")
-    if any("@" in text and not text.startswith("unix://") for text in servers):
-        raise InvalidRequestError(  # without the address, which may contain a password
-            '--server cannot contain "@"; write --server=HOST:PORT --user=NAME'
-        )
-    if options.server.startswith("etcd://"):
-        raise InvalidRequestError(
-            f"--server={options.server}: name a kvd, such as localhost:9001, not etcd"
-        )
+    if options.server.startswith("etcd://"):  # not quoted, because it may contain a password
+        raise InvalidRequestError("--server: name a kvd, such as localhost:9001, not etcd")
     if paths := [text for text in servers if text.startswith("/")]:
         raise InvalidRequestError(f"--server: for a Unix socket, write unix://{paths[0]}")
-    if not any(map(_needs_port, servers)):
-        return servers
-    # With several hosts, leave time for the command if one of them does not reply.
-    timeout = options.timeout / min(len(servers), 2)
-    results = query_all(servers, lambda text: _look_up_port(text, timeout))
-    if keep_all:
-        return [result if isinstance(result, str) else result.unreachable[0] for result in results]
-    addresses = [result for result in results if isinstance(result, str)]
-    if not addresses:
-        raise next(
-            result for result in reversed(results) if isinstance(result, NodeUnreachableError)
-        )
-    # An rpcbind still names its node when that has failed, so fall back on the name's other hosts.
-    return [*addresses, *filter(None, map(_shared_name, addresses))]
-
-
-def _shared_name(address: str) -> str | None:
-    """Return `NAME:PORT` if `address` came from the rpcbind of a name for several hosts."""
-    import socket
-
-    name = getattr(address, "asked_host", None)  # see `FoundAddress`
-    family = socket.AF_INET6 if "[" in address else socket.AF_INET
-    with suppress(OSError):  # for example, the name has no address of this family
-        if name and len(set(socket.getaddrinfo(name, None, family, socket.SOCK_STREAM))) > 1:
-            return f"{name}:{address.rpartition(':')[2]}"
-    return None
-
-
-def _needs_port(text: str) -> bool:
-    if "://" in text:
-        return False
-    return text.endswith("]") or ":" not in text
-
-
-def _look_up_port(server: str, timeout: float) -> str | NodeUnreachableError:
-    """Return the address of a server, or the error if rpcbind does not know its port."""
-    if not _needs_port(server):
-        return server
-    from kvstore._generated import kv
-    from rpcgen_py import find
-    from rpcgen_py.errors import RpcError
-
-    try:
-        return find(server.strip("[]"), kv.KV_V1, timeout=timeout)
-    except RpcError as error:
-        advice = "to connect without rpcbind, use --server=HOST:PORT"
-        unreachable = NodeUnreachableError(f"{error}; {advice}", unreachable=(server,))
-        unreachable.server = server
-        return unreachable
+    return server_addresses(servers)
 
 
 def query_all(servers: Sequence[S], query: Callable[[S], T]) -> list[T]:
@@ -338,7 +278,7 @@ def add_cluster_option(parser: CommandParser) -> None:
 def selected_servers(options: argparse.Namespace) -> list[str]:
     """Return the addresses of the servers in the options or, with `--cluster`, of all members."""
     _read_account(options)  # now, so that the threads that query them do not all ask
-    servers = resolve_servers(options, keep_all=not options.cluster)
+    servers = parse_servers(options)
     if not options.cluster:
         return servers
     with open_store(options) as store:
@@ -383,7 +323,7 @@ def must_avoid_tcp(options: argparse.Namespace) -> bool:
     A command then calls no member at its own address, because whoever has taken the port of a
     stopped member would get the user's credentials.
     """
-    return not (_has_tcp(resolve_servers(options)) or client_tls(options))
+    return not (_has_tcp(parse_servers(options)) or client_tls(options))
 
 
 def _has_tcp(servers: Sequence[str]) -> bool:

@@ -20,10 +20,10 @@ from kvstore.cli.base.connections import (
     open_admin_as_user,
     open_store,
     open_store_as_operator,
+    parse_servers,
     print_error,
     query_all,
     query_each_server,
-    resolve_servers,
     selected_servers,
     with_short_timeout,
 )
@@ -511,7 +511,7 @@ def _find_members(options: argparse.Namespace) -> tuple[dict[int, str], int, int
     """
     with open_store_as_operator(options) as store:
         newest_reply = store.run(reads.status())
-    sockets = set(resolve_servers(options)) if must_avoid_tcp(options) else None
+    sockets = set(parse_servers(options)) if must_avoid_tcp(options) else None
     revision, cluster_id = newest_reply.header.revision, newest_reply.header.cluster_id
     reached: dict[int, str] = {}
     queried = {""}  # the address of a member is "" if the node does not know it
@@ -546,7 +546,7 @@ def _find_members(options: argparse.Namespace) -> tuple[dict[int, str], int, int
 
 def _find_server(options: argparse.Namespace, node_id: int, cluster_id: int) -> str:
     """Return the `--server` address that reaches the given node, or "" if none does."""
-    servers = resolve_servers(options)
+    servers = parse_servers(options)
     replies = query_all(servers, partial(_read_status, with_short_timeout(options, servers)))
     for server, reply in zip(servers, replies, strict=True):
         if reply and (reply.header.cluster_id, reply.header.node_id) == (cluster_id, node_id):

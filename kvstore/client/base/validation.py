@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, Type
 from kvstore._generated import kv
 from kvstore.client.base.error_mapping import port_advice
 from kvstore.client.base.flow import Freshness
+from kvstore.client.base.rpcbind import parse_server
 from kvstore.errors import InvalidRequestError, SizeLimitError
-from rpcgen_py import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -72,19 +72,22 @@ def server_addresses(servers: str | Iterable[str]) -> list[str]:
     texts = servers.split(",") if isinstance(servers, str) else servers
     texts = [*texts] if isinstance(texts, Iterable) else [None]
     if not all(isinstance(text, str) for text in texts):
-        raise _wrong_type("servers", "a str with comma-separated addresses, or a list", servers)
+        raise _wrong_type("servers", "a str such as 'localhost:9001', or a list", servers)
     addresses = [text.strip() for text in texts if text.strip()]
     if not addresses:
         raise InvalidRequestError("no address given; pass one, such as localhost:9001")
     if any("@" in text and not text.startswith("unix://") for text in addresses):
         raise InvalidRequestError(  # without the address, which may contain a password
-            'an address cannot contain "@"; write HOST:PORT, and pass user= and password='
+            'an address cannot contain "@"; write HOST:PORT, and pass user= and password= '
+            "(kvctl --user=NAME)"
         )
     try:
         for text in addresses:
             if text.startswith(("http://", "https://")):
                 raise InvalidRequestError(f"{text!r}: {port_advice(text)}")
-            parse_address(text)
+            if text.isdecimal():  # the resolver would take it for an IPv4 address
+                raise InvalidRequestError(f"{text!r}: the host is missing; write localhost:{text}")
+            parse_server(text)
     except ValueError as error:
         raise InvalidRequestError(str(error)) from None
     return addresses

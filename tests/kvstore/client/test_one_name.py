@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
-from argparse import Namespace
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -13,7 +12,6 @@ import pytest
 
 import kvstore
 from kvstore._generated import admin, kv
-from kvstore.cli.base.connections import resolve_servers
 from kvstore.cli.main import PROGRAM
 from kvstore.client.admin import Admin
 from kvstore.errors import NodeFailedError, NodeUnreachableError
@@ -92,8 +90,8 @@ def test_each_failed_node_is_tried_once(
     assert [len(node.faults) for node in cluster.nodes] == [1, 1, 1]
 
 
-def test_kvctl_leaves_node_that_rpcbind_names(
-    cluster: Cluster, port: int, monkeypatch: pytest.MonkeyPatch
+def test_clients_leave_node_that_rpcbind_names(
+    cluster: Cluster, port: int, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def find(host: str, *_: object, **__: object) -> str:
         return FoundAddress(Address("tcp", HOSTS[0], port), host, find)
@@ -102,9 +100,24 @@ def test_kvctl_leaves_node_that_rpcbind_names(
     cluster.stop(cluster.nodes[0])
     result = run_in_process(PROGRAM.run, f"--server={NAME}", "put", "k", "v")
     assert (result.returncode, result.stderr) == (0, "")
-    for host in ("localhost", HOSTS[0]):
-        options = Namespace(server=host, timeout=30)
-        assert resolve_servers(options) == [f"tcp://{HOSTS[0]}:{port}"]
+    with connect(NAME, timeout=30) as store:
+        assert store.get("k").text == "v"
+    with Admin(NAME, timeout=30) as client:
+        assert not client.has_plain_tcp()  # the status of any fake node
+
+
+async def test_lookup_does_not_block_the_event_loop(
+    cluster: Cluster, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop = asyncio.get_running_loop()
+
+    def find(*_: object, **__: object) -> str:
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(10)
+        return f"tcp://{HOSTS[0]}:{port}"
+
+    monkeypatch.setattr("rpcgen_py.find", find)
+    async with kvstore.connect_async(HOSTS[0], timeout=5) as store:
+        assert await store.get("k") is None
 
 
 def test_failed_address_is_used_again(cluster: Cluster, port: int, connect: Connect) -> None:
