@@ -357,7 +357,7 @@ class Kvctl(Client):
     def _run(self, *words: str) -> str | None:
         result = run(*self._words, *map(encode, words), text=False, env=self._environment, cwd=ROOT)
         text = result.stderr.decode()
-        if (result.returncode, text) == (1, "kvctl: no such key\n"):
+        if result.returncode == 1 and text.startswith("kvctl: no such key"):  # a hint may follow
             return None
         if result.returncode:
             may_have_happened = "may have happened" in text
