@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,8 +10,8 @@ from kvstore import errors
 from tests.faults.network import thread_on
 from tests.kvstore.cluster import tls_flags
 from tests.kvstore.contract.clients.scenes import MEMORY, OUTAGE, RAFT, Scene, fails, scenario
-from tests.kvstore.contract.clients.test_connections import certificates
 from tests.kvstore.registered_kvd import RegisteredKvd
+from tests.support.environment.certificates import Authority
 from tests.support.environment.network_namespaces import PrivateHost
 
 pytestmark = pytest.mark.needs("namespaces")
@@ -44,9 +42,9 @@ def test_client_finds_its_node_also_after_a_restart_on_another_port(scene: Scene
 
 @scenario("tls", on=RAFT)
 def test_tls_verifies_the_name_and_not_what_rpcbind_says(scene: Scene) -> None:
-    authority, host = certificates(scene), enter_host(scene)
-    issue = partial(authority.issue, "named", "/CN=named", "DNS:*.good.test")
-    tls = scene.engine.shared("certificate", lambda _: nullcontext(issue()))
+    (directory := scene.directory / f"{scene.kind}-certificates").mkdir()
+    authority, host = Authority(directory), enter_host(scene)
+    tls = authority.issue("node", "/CN=node", "DNS:*.good.test")
     with RegisteredKvd(host, data_of(scene), *tls_flags(tls)).launched() as node:
         node.wait_until_ready()
         name = scene.name_for("127.0.0.1", domain="good.test")
