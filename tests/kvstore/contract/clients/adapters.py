@@ -10,7 +10,8 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
-from unittest.mock import patch
+
+import pytest
 
 from kvstore import errors
 from kvstore._generated import kv
@@ -216,7 +217,10 @@ def open_python(
     arguments = {name: getattr(options, name) for name in ("namespace", "user", "password", "tls")}
     timeout = options.timeout or (None if "KVCTL_TIMEOUT" in variables else PATIENCE)
     with LIBRARIES[library]() as connect:
-        with _environment_lock, patch.dict(os.environ, variables), _converted_errors():
+        # `patch.dict` would empty the environment for a moment, while other threads read it.
+        with _environment_lock, pytest.MonkeyPatch.context() as patch, _converted_errors():
+            for name, value in variables.items():
+                patch.setenv(name, value)
             store = connect(servers, timeout=timeout, **arguments)
         with store:
             yield PythonClient(store, options)
