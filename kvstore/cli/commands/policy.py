@@ -189,12 +189,9 @@ def run_policy_edit(options: argparse.Namespace) -> None:
 
 
 def _run_editor(editor: str, name: str) -> None:
-    try:
-        result = subprocess.run([*shlex.split(editor), name], check=False)  # noqa: S603
-    except OSError as error:
-        raise InvalidRequestError(f"cannot run {editor}: {error.strerror}; set EDITOR") from None
-    if result.returncode:
-        raise InvalidRequestError(f"{editor} failed with exit code {result.returncode}")
+    # env(1) also runs a script without `#!`, and says why it cannot run a command.
+    if code := subprocess.call(["env", *shlex.split(editor), name]):  # noqa: S603, S607
+        raise InvalidRequestError(f"{editor} failed with exit code {code}; check EDITOR")
 
 
 def _replace_policy(

@@ -272,7 +272,9 @@ def test_missing_policy_is_reported(tmp_path: Path) -> None:
         )
         assert b" none " in node.ctl("status", "-v")
         assert kvctl("policy", "show", server=node.server).returncode == 1
-        unchanged = kvctl("policy", "edit", server=node.server, EDITOR="true")
+        (editor := tmp_path / "editor").touch(0o700)
+        editor.write_text("exit 0\n")  # without #!
+        unchanged = kvctl("policy", "edit", server=node.server, EDITOR=str(editor))
         assert unchanged.stderr == b"kvctl: the policy is unchanged\n"
         assert may_put(node, "any")
         node.set_policy(APP)
