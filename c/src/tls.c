@@ -134,7 +134,13 @@ bool tls_start(struct connection *connection, const char *host)
     BIO_set_init(bio, 1);
     SSL_set_bio(tls, bio, bio);
     SSL_set_hostflags(tls, X509_CHECK_FLAG_NEVER_CHECK_SUBJECT | X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
-    const char *name = security->server_name[0] ? security->server_name : host;
+    char name[sizeof security->server_name];
+    snprintf(name, sizeof name, "%s", security->server_name[0] ? security->server_name : host);
+    /* Neither certificates nor SNI have the final dot of an absolute name (RFC 6066 §3). A lone dot stays,
+     * because OpenSSL doesn't check an empty name at all. */
+    size_t length = strlen(name);
+    if (length > 1 && name[length - 1] == '.')
+        name[length - 1] = '\0';
     char ip[64] = ""; /* without a zone, as in fe80::1%eth0 */
     sscanf(name, "%63[^%]", ip);
     X509_VERIFY_PARAM *checks = SSL_get0_param(tls);

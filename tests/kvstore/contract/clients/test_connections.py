@@ -94,6 +94,15 @@ def test_tls_verifies_the_name_or_address_of_the_node(scene: Scene) -> None:
             scene.connect(f"{host}:{port}", tls=options).put(key, "wrong")
 
 
+@scenario("tls", on=REAL)
+def test_tls_ignores_the_final_dot_of_a_name(scene: Scene) -> None:
+    address, tls = f"127.0.0.3:{tls_node(scene).port}", certificates(scene).client
+    key = f"open/{scene.key}"
+    scene.connect(address, tls=replace(tls, server_name="localhost.")).put(key, "v")
+    with fails(errors.TlsHandshakeError, "certificate"):
+        scene.connect(address, tls=replace(tls, server_name="other.example.")).put(key, "wrong")
+
+
 @scenario("tls", on=RAFT)
 def test_tls_verifies_the_name_at_its_next_address_too(scene: Scene) -> None:
     """At the first address, only the kernel accepts connections."""
