@@ -100,7 +100,7 @@ AIMS = {
         of leased keys; local misses; local readers paused; cached items checked; ranges deleted;
         events watched; watches compacted away; leases withdrawn; leases suspended; pages checked;
         revisions compacted away; content comparisons; feature levels raised; clock updates; random
-        hints; counts of copies checked
+        hints; counts of copies checked; watches across a snapshot
         """,
     ),
     "nodes with random calls at low limits": Aim(
