@@ -67,8 +67,8 @@ def connect(
     - `max_pending`: the maximum number of calls in flight (default: 4096), plus one for each
       callback in progress
     - `strict`: reject results that are not in canonical form (RFC 4506; default: False)
-    - `retransmit_after`: over UDP, seconds until a call is retransmitted; this doubles each time
-      (default: 0.5)
+    - `retransmit_after`: over UDP, seconds until a call is retransmitted, plus up to half of that
+      as jitter; this doubles each time (default: 0.5)
     - `max_datagram`: the largest UDP call in bytes (default: 8800, the most that libtirpc accepts)
     - `keepalive`: seconds of silence before the client checks on the server (default: never)
     - `source_port`: "reserved" for a port below 1024 (default: 0, any port)

@@ -1,6 +1,7 @@
 """The link of a client over UDP, blocking or in asyncio.
 
-The client retransmits a call with exponential backoff until the reply arrives.
+A call waits for room in the `SendWindow`, and is retransmitted with exponential backoff until the
+reply arrives.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import errno
 import socket
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from weakref import WeakMethod
@@ -19,7 +21,7 @@ from rpcgen_py.runtime.errors import (
     RemoteSystemError,
     ReplyTimeout,
 )
-from rpcgen_py.runtime.protocol.client_core import Retransmission
+from rpcgen_py.runtime.protocol.send_window import Retransmission, SendWindow
 from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT, reason_of, reraise_signal_error
 from rpcgen_py.runtime.transport.sockets.waiting import result_of
@@ -42,7 +44,7 @@ RECEIVE_SIZE: Final = 65536
 """Size of one `recv`, larger than any datagram."""
 
 _MAX_QUEUED: Final = 4096
-"""Maximum number of datagrams to read after an error, as new ones may keep arriving."""
+"""Maximum number of datagrams to read in a row, as new ones may keep arriving."""
 
 
 class DatagramLink:
@@ -50,6 +52,12 @@ class DatagramLink:
 
     The connection waits for datagrams, and passes them to `handle`. It gets each new socket through
     `on_open`, and must close it in `on_close`.
+    """
+
+    _sole_xid: int | None = None
+    """The call that was sent while none was in flight, until anything else is sent.
+
+    An error doesn't say which datagram it concerns, so only this call can count as undelivered.
     """
 
     def __init__(
@@ -65,11 +73,17 @@ class DatagramLink:
         self._sockets = settings.sockets
         self._max_datagram = settings.max_datagram
         self.retransmit_after = settings.retransmit_after
+        self._window = SendWindow()
         self._on_open = on_open
         self._on_close = on_close
         self._core.on_call = WeakMethod(self._reject_call)
 
     # ------------------------------------------------------------------ calls
+
+    def opening_time(self, now: float) -> float:
+        """Return `now` if a call may start, or else when to ask again unless one ends earlier."""
+        is_full = len(self._core.pending) >= self._core.max_pending
+        return inf if is_full else self._window.opening_time(now)
 
     def start_call(self, procedure: Procedure[..., R], args: bytes) -> PendingCall[R]:
         """Send a call and register it. Raises `NotSentError`."""
@@ -80,14 +94,19 @@ class DatagramLink:
 
     def expect_reply(self, pending: PendingCall[Any], now: float) -> None:
         """Register a call that was sent `now`, and begin to retransmit it."""
-        pending.retransmission = Retransmission(now, self.retransmit_after)
+        pending.retransmission = Retransmission(now, self.retransmit_after, pending.xid)
+        if self._core.pending:
+            self._window.add(pending.retransmission, len(pending.message))
+        else:  # a single call overflows nothing, and is spared the window's cost
+            self._sole_xid = pending.xid
         self._core.expect_reply(pending)
 
     def transmit(self, message: bytes) -> None:
-        """Send a call once. Raises `NotSentError`."""
+        """Send a message once, so it may be lost. Raises `NotSentError`."""
         datagram = to_datagram(message, self._max_datagram)
         self._core.check_open()
-        for attempt in range(3):
+        self._sole_xid = None
+        for attempt in (0, 1, 2):
             sock = self.socket or self._open_socket()
             try:
                 sock.send(datagram, DONT_WAIT)
@@ -103,12 +122,6 @@ class DatagramLink:
                     raise NotSentError(reason_of(error), server=self._server.current) from error
             else:
                 return
-
-    def transmit_one_way(self, message: bytes) -> None:
-        """Send a message that gets no reply. It is sent only once, so it may be lost."""
-        self.transmit(message)
-        for pending in list(self._core.pending.values()):  # another thread may forget a call
-            pending.retransmission.count += 1  # an error may now concern this message instead
 
     def retransmit_if_due(self, pending: PendingCall[Any], now: float) -> float:
         """Retransmit a call in flight if it is time. Return when it is time again."""
@@ -128,32 +141,42 @@ class DatagramLink:
     def handle(self, received: bytes | OSError) -> None:
         """Finish the call whose reply has arrived, or fail all after an error, as a closed port."""
         if isinstance(received, OSError):
-            self._handle_queued_replies()
-            self._fail_calls(received)
-        else:
-            self._core.receive(received, 0, len(received))
+            self.drain(received)
+        elif call := self._core.receive(received, 0, len(received)):
+            if self._window.slots:
+                self._window.record_reply(call.retransmission, len(received), monotonic())
+            if call.error and isinstance(call.error, RemoteSystemError):
+                hint = f"if its result has more than {MAX_DATAGRAM} bytes, use TCP"
+                call.error.args = (f"{call.error.reason}; {hint}",)
 
-    def _handle_queued_replies(self) -> None:
-        """Handle the replies that arrived before an error, as a server may reply and then exit."""
+    def drain(self, failure: OSError | None = None) -> None:
+        """Handle the replies that have arrived, and only then `failure`, or any other error.
+
+        The kernel reports errors first, although a server may reply and then exit.
+        """
         for _ in range(_MAX_QUEUED):
             if self.socket is None or self._core.closed:
-                return
+                break
             try:
                 self.handle(self.socket.recv(RECEIVE_SIZE, DONT_WAIT))
             except BlockingIOError:
-                return
+                break
             except OSError as error:
-                # The kernel reports errors first, so replies may follow.
                 reraise_signal_error(error)
+                failure = failure or error.with_traceback(None)  # it would keep the client alive
+        if failure is not None:
+            self._fail_calls(failure)
 
     def _fail_calls(self, error: OSError) -> None:
         calls = list(self._core.pending.values())
         if isinstance(error, ConnectionError):  # Windows reports a closed port as a reset
             error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+        if len(calls) > 1 and self._sockets.can_open:
+            self._close_socket()  # or the errors for the other calls would be blamed on later ones
         for call in calls:
+            self._core.may_have_moved = True
             # If there were several messages, a server that has exited may have received some.
-            is_only_message = len(calls) == 1 and call.retransmission.count == 1
-            is_undelivered = is_only_message and not self._core.closed
+            is_undelivered = call.xid == self._sole_xid and not self._core.closed
             error_class = ConnectError if is_undelivered else ConnectionLostError
             problem = error_class(reason_of(error), server=self._server.current)
             problem.__cause__ = error
@@ -166,7 +189,7 @@ class DatagramLink:
 
         if (reply := reject_call(data, start, end)) is not None:
             with suppress(NotSentError):
-                self.transmit_one_way(reply)
+                self.transmit(reply)
 
     # ------------------------------------------------------------------ the socket
 
@@ -246,9 +269,3 @@ def to_datagram(message: bytes, max_size: int = MAX_DATAGRAM) -> memoryview:
             "use TCP, or raise max_datagram if the server accepts more"
         )
     return datagram
-
-
-def with_tcp_hint(error: RemoteSystemError) -> RemoteSystemError:
-    """Return the error with a hint, as SYSTEM_ERR can mean that the result is too large for UDP."""
-    error.args = (f"{error.reason}; if its result has more than {MAX_DATAGRAM} bytes, use TCP",)
-    return error

@@ -30,6 +30,9 @@ _RECVERR: Final = {
 The `socket` module has no constants for these numbers.
 """
 
+_RECEIVE_BUFFER: Final = 2 << 20
+"""Bytes to ask for, as a server may answer many slow calls at once. The system may grant less."""
+
 
 class DatagramSocket:
     """A socket that sends to one address and receives from the server there.
@@ -56,6 +59,8 @@ class DatagramSocket:
         self.recv = sock.recv
         if sockaddr is None:
             return
+        with suppress(OSError):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
         try:
             local_address = _local_address_for(sock.family, sockaddr)
             with suppress(OSError):  # it is already bound to a source port

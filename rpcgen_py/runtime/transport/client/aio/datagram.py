@@ -3,27 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 from weakref import ref
 
 from _sunrpc_stdlib.forks import notice_fork
-from rpcgen_py.runtime.errors import ConnectError, RemoteSystemError
-from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding, join_dialing, wake
-from rpcgen_py.runtime.transport.client.datagram_link import (
-    RECEIVE_SIZE,
-    DatagramLink,
-    call_again,
-    with_tcp_hint,
-)
+from rpcgen_py.runtime.errors import ConnectError
+from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding, join_dialing, sleep, wake
+from rpcgen_py.runtime.transport.client.datagram_link import RECEIVE_SIZE, DatagramLink, call_again
 from rpcgen_py.runtime.transport.client.dialer import Dialer
 from rpcgen_py.runtime.transport.connection import (
     AsyncConnection,
     close_unreferenced,
     pack_arguments,
 )
-from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter
+from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter, clamp_delay
 
 if TYPE_CHECKING:
     from rpcgen_py.runtime.programs.program import Procedure
@@ -33,12 +29,6 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_MIN_DELAY: Final = 0.001
-"""Shortest delay of a timer, in seconds.
-
-Some event loops fire timers early. Without a minimum delay, rescheduling them would busy-loop.
-"""
-
 _MAX_READS: Final = 64
 """Maximum number of datagrams to read before other sockets get their turn."""
 
@@ -46,8 +36,8 @@ _MAX_READS: Final = 64
 class AsyncDatagramConnection(AsyncConnection):
     """A UDP client for one server. It accepts replies from that server only.
 
-    A call raises `NotSentError` if it does not fit into one datagram, or if `max_pending` calls are
-    already in flight.
+    A call raises `NotSentError` if it does not fit into one datagram, or if its time ends while it
+    waits for room in the window.
     """
 
     def __init__(self, settings: ClientSettings) -> None:
@@ -58,6 +48,8 @@ class AsyncDatagramConnection(AsyncConnection):
         self._link = DatagramLink(settings, self._server, self._reader.start, self._reader.stop)
         self._reader.link = ref(self._link)
         self._binding = LoopBinding(self._leave_loop)
+        # The calls that wait to be sent, each with the future that wakes it
+        self._queue: OrderedDict[object, asyncio.Future[None]] = OrderedDict()
         self._set_options(settings.core.limit, settings.timeout, settings.auth)
         super().__init__()
 
@@ -99,32 +91,51 @@ class AsyncDatagramConnection(AsyncConnection):
             return cast("R", await call_again(self._dialer, error, call, reconnect, follow))
 
     async def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
-        if self._core.may_have_moved:
-            await self._follow_server(procedure, deadline)
-        self._core.check_can_send(monotonic(), deadline)
-        pending = self._link.start_call(procedure, args)
-        loop = asyncio.get_running_loop()
+        core, link, loop = self._core, self._link, asyncio.get_running_loop()
+        if core.pending or self._queue or core.may_have_moved or monotonic() >= deadline:
+            await self._wait_for_turn(procedure, deadline)
+        pending = link.start_call(procedure, args)
         try:
             while not pending.done:
                 if (now := monotonic()) >= deadline:
-                    raise self._link.time_out(pending)
-                seconds = min(self._link.retransmit_if_due(pending, now), deadline) - now
+                    raise link.time_out(pending)
+                seconds = min(link.retransmit_if_due(pending, now), deadline) - now
                 woken = loop.create_future()
                 pending.notify = partial(wake, woken)
-                timer = loop.call_later(max(seconds, _MIN_DELAY), wake, woken)
-                try:
-                    await woken
-                finally:
-                    timer.cancel()
+                await sleep(woken, seconds)
             return pending.get_result()
-        except RemoteSystemError as error:
-            raise with_tcp_hint(error) from None
         except asyncio.CancelledError:
-            # A retransmission means that the reply was overdue, so the server may have moved.
-            self._core.may_have_moved |= pending.retransmission.count > 1
+            # If the reply was overdue at the last check, the server may have moved.
+            core.may_have_moved |= now - pending.retransmission.sent_at > link.retransmit_after
             raise
         finally:
-            self._core.forget(pending)
+            core.forget(pending)
+            self._wake_first()
+
+    async def _wait_for_turn(self, procedure: Procedure[..., Any], deadline: float) -> None:
+        """Wait until a call can be sent, behind those that came earlier. Raises `NotSentError`.
+
+        Only the first call in the queue looks for the server, and watches the window.
+        """
+        queue, ticket = self._queue, object()
+        try:
+            while True:
+                queue[ticket] = woken = asyncio.get_running_loop().create_future()
+                is_first = next(iter(queue)) is ticket
+                if is_first and self._core.may_have_moved and monotonic() < deadline:
+                    await self._follow_server(procedure, deadline)
+                self._core.check_can_send(now := monotonic(), deadline)
+                wake_time = min(self._link.opening_time(now), deadline) if is_first else deadline
+                if wake_time <= now:
+                    return
+                await sleep(woken, clamp_delay(wake_time - now))
+        finally:
+            queue.pop(ticket, None)
+            self._wake_first()
+
+    def _wake_first(self) -> None:
+        if self._queue:
+            wake(next(iter(self._queue.values())))
 
     async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
         self._binding.enter()
@@ -132,7 +143,7 @@ class AsyncDatagramConnection(AsyncConnection):
         if self._core.may_have_moved:
             await self._follow_server(procedure, monotonic() + self.timeout)
         _, message = self._core.encode(procedure, packed)
-        self._link.transmit_one_way(message)
+        self._link.transmit(message)
 
     async def close(self) -> None:
         self._binding.enter()
@@ -158,6 +169,7 @@ class AsyncDatagramConnection(AsyncConnection):
     def _leave_loop(self) -> None:
         self._reader.loop = self._reader.task = None
         self._core.pending.clear()  # without waking the tasks of that loop
+        self._queue.clear()
         self._link.disconnect()
 
     def after_fork(self) -> None:

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from _sunrpc_stdlib.guards.options import check_integer, check_timeout
 from rpcgen_py.runtime.errors import ConnectError, RpcError
-from rpcgen_py.runtime.protocol.client_core import ClientCore, PendingCall, Retransmission
-from rpcgen_py.runtime.transport.client.datagram_link import to_datagram
+from rpcgen_py.runtime.protocol.client_core import ClientCore, PendingCall
+from rpcgen_py.runtime.protocol.send_window import Retransmission
+from rpcgen_py.runtime.transport.client.datagram_link import RECEIVE_SIZE, to_datagram
 from rpcgen_py.runtime.transport.client.options import RETRANSMIT_AFTER
 from rpcgen_py.runtime.transport.sockets.resolver import host_of, resolve
 from rpcgen_py.runtime.transport.sockets.system import set_operation_timeout
@@ -32,7 +33,6 @@ R = TypeVar("R")
 MAX_REPLIES: Final = 1024
 """Default limit for the number of replies to one broadcast."""
 
-_RECEIVE_SIZE: Final = 65536  # larger than any datagram
 _IFREQ_SIZE: Final = struct.calcsize("16sLLHBBB0L")
 _SIOCGIFCONF: Final = 0x8912
 _SIOCGIFNETMASK: Final = 0x891B
@@ -81,7 +81,7 @@ def broadcast(
     def receive_replies() -> Generator[tuple[Address, R], None, None]:
         now = monotonic()
         deadline = now + timeout
-        retransmission = Retransmission(now, RETRANSMIT_AFTER)
+        retransmission = Retransmission(now, RETRANSMIT_AFTER, xid)
         sources: set[SocketAddress] = set()
         with sock:
             while len(sources) < max_replies and (now := monotonic()) < deadline:
@@ -91,7 +91,7 @@ def broadcast(
                     retransmission.record_resend(now)
                 set_operation_timeout(sock, min(deadline, retransmission.due_time) - now)
                 try:
-                    data, sockaddr = sock.recvfrom(_RECEIVE_SIZE)
+                    data, sockaddr = sock.recvfrom(RECEIVE_SIZE)
                 except OSError:  # the timeout, or an error for one of the hosts
                     continue
                 if sockaddr in sources:

@@ -6,18 +6,13 @@ import socket
 from contextlib import suppress
 from functools import partial
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from _sunrpc_stdlib.forks import notice_fork
-from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, RemoteSystemError
+from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError
 from rpcgen_py.runtime.protocol.client_core import RESULT_OFFSET, PendingCall
 from rpcgen_py.runtime.transport.client.blocking.sharing import WAKE_TIMEOUT, SharedConnection
-from rpcgen_py.runtime.transport.client.datagram_link import (
-    RECEIVE_SIZE,
-    DatagramLink,
-    call_again,
-    with_tcp_hint,
-)
+from rpcgen_py.runtime.transport.client.datagram_link import RECEIVE_SIZE, DatagramLink, call_again
 from rpcgen_py.runtime.transport.client.dialer import Dialer
 from rpcgen_py.runtime.transport.connection import close_unreferenced
 from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
@@ -36,13 +31,19 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
+_MAX_CHECKS: Final = 50
+"""Maximum number of checks for due calls within `retransmit_after`. Each looks at all calls."""
+
 
 class DatagramConnection(SharedConnection):
     """A UDP client for one server. It accepts replies from that server only.
 
     Calls that do not fit into one datagram raise `NotSentError`. Calls are retransmitted only while
-    a thread is waiting for a result.
+    a thread is waiting for a result, or for room in the window.
     """
+
+    _next_check = 0.0
+    """The time at which to look for calls that are due for retransmission."""
 
     def __init__(self, settings: ClientSettings) -> None:
         self._dialer = Dialer(settings, Waiter, DatagramConnection)
@@ -86,16 +87,22 @@ class DatagramConnection(SharedConnection):
     def _start_call(
         self, procedure: Procedure[..., R], args: bytes, deadline: float
     ) -> PendingCall[R]:
-        self._core.check_can_send(monotonic(), deadline)
-        if self._core.may_have_moved:
-            run_blocking(self._link.follow_server(procedure, deadline))
-        return self._link.start_call(procedure, args)
+        core, link = self._core, self._link
+        core.check_can_send(monotonic(), deadline)
+        if core.pending:
+            link.drain()  # or the window would take answered calls for slow ones
+            while (opening_time := link.opening_time(now := monotonic())) > now:
+                self._advance(now, min(opening_time, deadline))
+                core.check_can_send(monotonic(), deadline)
+        if core.may_have_moved:
+            run_blocking(link.follow_server(procedure, deadline))
+        return link.start_call(procedure, args)
 
     def _send_one_way(self, procedure: Procedure[..., Any], args: bytes, deadline: float) -> None:
         if self._core.may_have_moved:
             run_blocking(self._link.follow_server(procedure, deadline))
         _, message = self._core.encode(procedure, args)
-        self._link.transmit_one_way(message)
+        self._link.transmit(message)
 
     def _await_result(self, pending: PendingCall[R], deadline: float) -> R:
         """Wait for a call to complete, and return its result.
@@ -109,15 +116,24 @@ class DatagramConnection(SharedConnection):
                 has_timed_out_before = pending.xid not in core.pending and not pending.done
                 if now >= deadline or has_timed_out_before:
                     raise link.time_out(pending)
-                times = [link.retransmit_if_due(call, now) for call in list(core.pending.values())]
-                link.handle(self._receive(min([deadline, *times]) - now))
+                self._advance(now, deadline)
                 if core.closed:
                     raise ConnectionLostError("closed by this client", server=self._server.current)
             return pending.get_result()
-        except RemoteSystemError as error:
-            raise with_tcp_hint(error) from None
         finally:
             core.forget(pending)
+
+    def _advance(self, now: float, deadline: float) -> None:
+        """Retransmit the calls that are due, or else wait until `deadline` for one datagram."""
+        link = self._link
+        if now < self._next_check:
+            link.handle(self._receive(min(deadline, self._next_check) - now))
+            return
+        link.drain()  # replies may have arrived while no thread was waiting
+        calls = list(self._core.pending.values())  # another thread may forget a call
+        times = [link.retransmit_if_due(call, now) for call in calls]
+        interval = link.retransmit_after  # no call that starts later is due earlier
+        self._next_check = max(min([now + interval, *times]), now + interval / _MAX_CHECKS)
 
     def _receive(self, seconds: float) -> bytes | OSError:
         """Return the next datagram or the network's error, or else b"" after `seconds`."""
