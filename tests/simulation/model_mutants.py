@@ -30,7 +30,7 @@ LAGGING_LEADERS = RANDOM_CALLS.with_only(isolate_leader=1).but(
 )
 
 
-@mutant(RANDOM_CALLS, "wrong cached items")
+@mutant(RANDOM_CALLS, "hides")
 @replaces("kvstore.engine.cluster.replica.proposals.ProposalQueue.touched_keys")
 def hide_keys_in_default_namespace(touched_keys: Any, *entries: Any) -> Iterator[Any]:
     return ((index, b"", keys) for index, _, keys in touched_keys(*entries))
