@@ -5,8 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from rpcgen_py.runtime.auth.flavor import AuthSys
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentError, ReplyTimeout
 from rpcgen_py.runtime.wire.address import parse_address
 from sunrpc_calc._generated.calc import CALC_V1, operands
+from tests.rpcgen_py.runtime.transport.client.udp_peer import echo_of, silent_server
 from tests.rpcgen_py.runtime.transport.harness import (
     SECURE_HOST,
     STEP_TIMEOUT,
@@ -31,7 +31,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
     wait_until,
 )
 from tests.rpcgen_py.runtime.transport.harness import listen_address as address_for
-from tests.rpcgen_py.runtime.transport.service import ECHO, HEADER_SIZE, HOLD, SILENT
+from tests.rpcgen_py.runtime.transport.service import ECHO, HOLD, SILENT
 from tests.rpcgen_py.runtime.wire.messages import PROG_UNAVAIL, SUCCESS, accepted, opaque
 
 
@@ -170,21 +170,6 @@ def test_client_reconnects_to_restarted_server(connect: Connecting, listen_addre
                 invoke(client, ECHO)
         with serving(address):
             assert invoke(client, ECHO, b"back") == b"back"
-
-
-@contextmanager
-def silent_server() -> Iterator[tuple[socket.socket, str]]:
-    """Open a UDP socket that stays silent unless the test sends a reply through it."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.bind(("127.0.0.1", 0))
-        sock.settimeout(STEP_TIMEOUT)
-        yield sock, f"udp://127.0.0.1:{sock.getsockname()[1]}"
-
-
-def echo_of(call: bytes, xid: int | None = None) -> bytes:
-    """Return the datagram that replies to a call of ECHO."""
-    xid = int.from_bytes(call[:4]) if xid is None else xid
-    return accepted(SUCCESS, call[HEADER_SIZE:], xid=xid)
 
 
 def test_calls_are_repeated_at_growing_intervals(connect: Connecting) -> None:

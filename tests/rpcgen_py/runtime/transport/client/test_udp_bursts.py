@@ -15,7 +15,7 @@ from rpcgen_py.errors import ConnectionLostError, NotSentError, RpcError, SendTi
 from rpcgen_py.runtime.protocol import send_window
 from rpcgen_py.runtime.protocol.send_window import MIN_SLOTS
 from rpcgen_py.runtime.wire.address import FoundAddress, parse_address
-from tests.rpcgen_py.runtime.transport.client.test_clients import echo_of, silent_server
+from tests.rpcgen_py.runtime.transport.client.udp_peer import echo_of, silent_server
 from tests.rpcgen_py.runtime.transport.harness import (
     CLIENTS,
     STEP_TIMEOUT,
