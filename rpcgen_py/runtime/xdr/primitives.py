@@ -421,14 +421,11 @@ def free_iteratively(kind: type, tail: str) -> None:
         kind.__del__ = _unlink_nodes  # type: ignore[attr-defined]  # mypy does not know this method
 
 
-class EmptyElementsError(XdrError):
-    """A value has more zero-size elements than `MAX_EMPTY` allows."""
-
-
 class _CountingLimit(int):
     """A `limit` that also counts the zero-size elements of a value.
 
-    `limit` is the only state that reaches all nested decoders, even those of other modules.
+    `limit` is the only state that reaches all nested decoders, even those of other modules. It
+    also reaches the interpreter, which therefore finds the count used up when it explains an error.
     """
 
     empty_left: int
@@ -443,8 +440,8 @@ def counting_limit(limit: int, size: int) -> int:
 
 
 def count_empty(limit: Any, count: int) -> int:
-    """Count zero-size elements, and return `count`. Raises `EmptyElementsError`."""
+    """Count zero-size elements, and return `count`. Raises `XdrError`."""
     limit.empty_left -= count
     if limit.empty_left < 0:
-        raise EmptyElementsError(f"more than {MAX_EMPTY} zero-size elements in all arrays together")
+        raise XdrError(f"more than {MAX_EMPTY} zero-size elements in all arrays together")
     return count
