@@ -71,6 +71,9 @@ class EtcdBackend:
 
     async def _store_policy(self, engine: EtcdEngine, file: Path) -> None:
         """Store the initial policy, unless there already is a policy. Raises `PolicyError`."""
+        if engine.has_policy:  # so the file may be gone, or no longer valid
+            self._output.info(POLICY_IGNORED)
+            return
         command = replace_policy(read_policy(file).source, replaces=0)
         deadline = asyncio.get_running_loop().time() + POLICY_TIMEOUT
         try:
