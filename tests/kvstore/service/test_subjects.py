@@ -23,7 +23,11 @@ VALUES = st.text(' ,+"\\<>;#=/\0\nax41é', min_size=1)
 @given(st.lists(st.lists(st.tuples(NAMES, VALUES), min_size=1, max_size=2), min_size=1))
 def test_reported_subject_is_unchanged(parts):
     subject = subject_of({"subject": parts})
-    assert normalize_subject(subject) == subject
+    shuffled = subject_of({"subject": [group[::-1] for group in parts]})
+    assert sorted(normalize_subject(subject)) == sorted(subject)
+    assert normalize_subject(shuffled) == normalize_subject(subject)
+    if all(len(group) == 1 for group in parts):
+        assert normalize_subject(subject) == subject
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
@@ -33,6 +37,7 @@ def test_reported_subject_is_unchanged(parts):
         "/CN=web",
         "/O=Example/CN=web",
         "/C=DE/street=Ring 1/O=Müller, Inc./SN=a/GN=b/CN=web/emailAddress=web@example.com",
+        "/UID=1234567+CN=web/jurisdictionC=DE/mail=a@example.com/serialNumber=7/title=x",
         r"/DC=com/DC=example/CN=a\/b\+c",
     ],
 )
@@ -47,10 +52,14 @@ def test_subject_from_openssl_matches(tmp_path, typed):
     styles = ["oneline", "RFC2253", "oneline,-esc_msb"]
     printed = [openssl("x509 -in crt -noout -subject -nameopt", style) for style in styles]
     for text in (typed, *(line.decode().strip() for line in printed)):
-        assert normalize_subject(text) == subject_of(certificate)
+        policy = parse_policy(f"[[allow]]\noperations = ['status']\ncertificates = ['{text}']")
+        peer = Peer("tcp", "127.0.0.1", certificate=subject_of(certificate))
+        assert policy.allows_anything(Identity(0, peer))
 
 
-@pytest.mark.parametrize("text", ["cn=web,o=Example", "CN=web ,O=Example ", "O = Example,CN = web"])
+@pytest.mark.parametrize(
+    "text", ["cn=web,o=Example", "CN=web ,O=Example ", "O = Example,2.5.4.3 = web"]
+)
 def test_typed_subject_matches(text):
     assert normalize_subject(text) == "CN=web,O=Example"
 
@@ -61,6 +70,10 @@ def test_typed_subject_matches(text):
         ("CN=web, O=Example", "CN=web,O=Example"),
         ("O=Example, CN=web", "CN=web,O=Example"),
         ("web", "CN=web"),
+        ("CM=web", "-nameopt RFC2253"),
+        (r"CN=DOMAIN\\alice", "-nameopt RFC2253"),
+        (r"CN=DOMAIN\\deploy", "-nameopt RFC2253"),
+        (r"/CN=DOMAIN\\alice", "-nameopt RFC2253"),
         ("CN=web,O=Example, Inc.", "-nameopt RFC2253"),
     ],
 )
