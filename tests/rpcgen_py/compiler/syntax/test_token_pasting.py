@@ -44,3 +44,9 @@ def test_pasted_number(tmp_path, expression, value):
 def test_invalid_number_is_quoted_whole(tmp_path, expression, text):
     with pytest.raises(CompileError, match=f"'{text}' is neither a number nor a name"):
         value_of(tmp_path, expression)
+
+
+@pytest.mark.parametrize("text", ["1e6", "3f2a9c1", "0b101", "09", "1.5", "10i64"])
+def test_macro_that_is_no_integer_is_no_constant(tmp_path, text):
+    (tmp_path / "a.x").write_text(f"#define A {text}\n#define B 7\n")
+    assert [const.name for const in load([tmp_path / "a.x"]).modules["a"].definitions] == ["B"]
