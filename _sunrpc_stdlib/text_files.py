@@ -23,6 +23,8 @@ STRAY_PROBLEM: Final = "this is not valid UTF-8 or UTF-16; save the file as UTF-
 MAX_INPUT_SIZE: Final = 256 << 20
 """Maximum number of bytes that are read into memory, unless a format has a lower limit."""
 
+_CHUNK_SIZE: Final = 1 << 16
+
 # The built-in "surrogateescape" would still raise an error for damaged UTF-16.
 codecs.register_error(__name__, lambda error: (STRAY, cast("UnicodeDecodeError", error).end))
 
@@ -43,10 +45,13 @@ def decode_text(data: bytes) -> str:
 
 def read_limited(file: BinaryIO, max_size: int = MAX_INPUT_SIZE) -> bytes:
     """Return the rest of a file. Raises `TextError` if that has more than `max_size` bytes."""
-    data = file.read(max_size + 1)
-    if len(data) > max_size:
+    data = BytesIO()
+    # One large read would reserve `max_size` bytes, however short the file is.
+    while data.write(file.read(_CHUNK_SIZE)) == _CHUNK_SIZE and data.tell() <= max_size:
+        pass
+    if data.tell() > max_size:
         raise TextError(f"the input is longer than {max_size} bytes, the limit")
-    return data
+    return data.getvalue()
 
 
 def check_text(text: str, first_line: int = 1) -> str:

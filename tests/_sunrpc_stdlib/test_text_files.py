@@ -33,7 +33,12 @@ def test_stray_byte_is_reported_with_its_line(data):
         check_text(decode_text(data))
 
 
-def test_limit_is_exact():
-    assert read_limited(io.BytesIO(b"abc"), 3) == b"abc"
-    with pytest.raises(TextError, match="longer than 3 bytes"):
-        read_limited(io.BytesIO(b"abcd"), 3)
+@pytest.mark.parametrize("size", [0, 3, 1 << 16, 1 << 20])
+def test_limit_is_exact(size):
+    assert read_limited(io.BytesIO(bytes(size)), size) == bytes(size)
+    with pytest.raises(TextError, match=f"longer than {size} bytes"):
+        read_limited(io.BytesIO(bytes(size + 1)), size)
+
+
+def test_limit_reserves_no_memory():
+    assert read_limited(io.BufferedReader(io.BytesIO(b"abc")), 1 << 60) == b"abc"

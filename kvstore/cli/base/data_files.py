@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM
+from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM, decode_text, open_text
 from kvstore import lock_keys
 from kvstore.cli.base.output import format_key_count, item_as_json, print_message
 from kvstore.json_fields import as_json
@@ -198,7 +198,7 @@ def json_lines(items: Iterable[NamespacedItem], header: dict[str, Any]) -> Itera
     yield encode({"count": count}) + b"\n"
 
 
-def is_json_lines(line: str | bytes) -> bool:
+def is_json_lines(line: str) -> bool:
     """Return whether `line` begins an export, in any version of the format."""
     try:
         return msgspec.json.decode(line, type=_Format).format.startswith("kvctl export")
@@ -209,13 +209,15 @@ def is_json_lines(line: str | bytes) -> bool:
 def is_export(head: bytes) -> bool:
     """Return whether these bytes begin a file that `kvctl export` wrote."""
     # With a long policy, `head` is only a part of the first line.
-    return head.startswith(b'{"format":"kvctl export') or is_json_lines(head.partition(b"\n")[0])
+    line = decode_text(head).partition("\n")[0]
+    return line.startswith('{"format":"kvctl export') or is_json_lines(line)
 
 
 def read_saved_state(file: BinaryIO) -> SavedState:
     """Return the cluster and the revision of an export's keys, or no ids if it names none."""
     try:
-        header = msgspec.json.decode(file.readline(MAX_LINE_LENGTH), type=_Header)
+        with open_text(file) as text:
+            header = msgspec.json.decode(text.readline(MAX_LINE_LENGTH), type=_Header)
     except (msgspec.MsgspecError, UnicodeError):
         header = _Header()
     return {header.cluster_id} - {""}, header.revision or 0

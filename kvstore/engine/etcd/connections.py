@@ -15,7 +15,7 @@ from rpcgen_py import TlsOptions
 
 log = rate_limited_logger(__name__)
 
-_REISSUE: Final = "issue it again with: openssl req -x509 -extensions usr_cert ..."
+_REISSUE: Final = "issue it again with: openssl req -x509 -CA ... -CAkey ... -extensions usr_cert"
 
 _TLS_ERRORS: Final = {
     "CaUsedAsEndEntity": f"its certificate is marked as a CA (CA:TRUE); {_REISSUE}",

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cli.base.data_files import is_export, read_saved_state
 from kvstore.cli.commands import import_
 from kvstore.cluster_key import ClusterKeyError, read_key
 from kvstore.server.options import parse
@@ -66,6 +67,13 @@ def test_values_arrive_unchanged(kvd, file, save, command, text):
         kvd.ctl("put", "saved", "old")
         assert kvctl(command, source, server=kvd.server, stdin=save(text)).returncode == 0
         assert kvd.ctl("get", "saved") == f"{VALUE}\n".encode()
+
+
+@for_each_way_to_save
+def test_export_recognizes_an_older_one(save):
+    data = save(lines({"format": "kvctl export v1", "cluster_id": "ab", "revision": 9}))
+    assert is_export(data)
+    assert read_saved_state(io.BufferedReader(io.BytesIO(data))) == ({"ab"}, 9)
 
 
 @for_each_way_to_save

@@ -55,7 +55,9 @@ def test_stray_byte_in_comment_changes_nothing_else(run, command):
     assert clean.code == 0
 
 
-@pytest.mark.parametrize("line", ['const A = "¤";', "const A = '¤';", "const A¤ = 1;"])
+@pytest.mark.parametrize(
+    "line", ['const A = "¤";', "const A = '¤';", "const A¤ = 1;", '#define A "¤"']
+)
 def test_stray_byte_in_source_is_reported(run, line):
     Path("a.x").write_bytes(with_stray_byte(f"\n{line}\n"))
     result = run("compile a.x")
@@ -91,6 +93,20 @@ def test_input_gives_the_same_result(run, source, save, command, text):
 )
 def test_stray_byte_in_input_is_reported(run, source, command, text):
     assert f"standard input: line 2: {STRAY}" in run(command, stdin=with_stray_byte(text)).err
+
+
+def test_stray_byte_spoils_only_its_line(run, source):
+    text = "0000000100000002\n000000¤300000004\n"
+    result = run("decode a.x pair --hex -o json", stdin=with_stray_byte(text))
+    assert (result.out, result.code) == ('{"a": 1, "b": 2}\n', 1)
+    assert "line 2: not hex" in result.err
+    assert f"line 1: {STRAY}" in run("decode a.x", stdin=with_stray_byte('{"client": "¤"}')).err
+
+
+def test_truncated_raw_data_is_not_taken_for_text(run, source):
+    result = run("decode a.x pair --multiple -o json", stdin=b"DATAFILE\0\0\0\xe9")
+    assert result.out.count("\n") == 1
+    assert "the data ends inside" in result.err
 
 
 @pytest.mark.parametrize("data", ["0000003100000032", "0031003200330034", "3100320033003400"])
