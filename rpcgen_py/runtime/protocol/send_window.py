@@ -10,6 +10,7 @@ round trip. So the window counts only the calls that are probably still in the s
   so it doubles in that time if nothing is answered.
 - Replies that arrive in a bunch after a long round trip show that the server could take more, as
   in Keshav's packet-pair probing. They grow the window, and all others shrink it.
+- A reply that overtakes others shows that the server runs that many calls at once.
 """
 
 from __future__ import annotations
@@ -30,15 +31,16 @@ MAX_HOLD: Final = 0.05
 class Retransmission:
     """When a UDP call was first sent, and when it is due again.
 
-    Jitter lengthens `interval` by up to half, so that calls that were lost together are not lost
-    together again. It comes from the xid: clients start at random ones, and multiples of the golden
-    ratio spread consecutive ones evenly.
+    Jitter lengthens `interval` by up to a tenth, so that calls that were lost together are not lost
+    together again. More would cost short timeouts a retransmission, and a shorter interval would
+    make servers without a cache run slow calls twice. It comes from the xid: clients start at
+    random ones, and multiples of the golden ratio spread consecutive ones evenly.
     """
 
     __slots__ = ("due_time", "interval", "sent_at")
 
     def __init__(self, now: float, interval: float, xid: int) -> None:
-        self.interval = interval = interval * (1 + xid * 0.618034 % 1 / 2)
+        self.interval = interval = interval * (1 + xid * 0.618034 % 1 / 10)
         self.sent_at, self.due_time = now, now + interval
 
     def record_resend(self, now: float) -> None:
@@ -67,6 +69,10 @@ class SendWindow:
             self._size = min(self._size + 1, MAX_SLOTS)
         return now if len(self.slots) < self._size else self.slots[0].sent_at + MAX_HOLD
 
+    def room(self) -> int:
+        """Return the number of free slots."""
+        return int(self._size) - len(self.slots)
+
     def add(self, call: Retransmission, length: int) -> None:
         """Count a call of `length` bytes that was just sent.
 
@@ -85,6 +91,7 @@ class SendWindow:
             # Replies also bunch up while the client is busy, so growth stops at the rate that
             # unanswered calls reach.
             is_small = (now - call.sent_at) / self._size > max(2 * gap, MAX_HOLD / MAX_SLOTS)
-            self._size = min(max(self._size + (1 if is_small else -0.5), MIN_SLOTS), MAX_SLOTS)
+            least = MIN_SLOTS + 2 * self.slots.index(call)
+            self._size = min(max(self._size + (1 if is_small else -0.5), least), MAX_SLOTS)
         while call in self.slots:
             self.slots.popleft()

@@ -67,7 +67,7 @@ def connect(
     - `max_pending`: the maximum number of calls in flight (default: 4096), plus one for each
       callback in progress
     - `strict`: reject results that are not in canonical form (RFC 4506; default: False)
-    - `retransmit_after`: over UDP, seconds until a call is retransmitted, plus up to half of that
+    - `retransmit_after`: over UDP, seconds until a call is retransmitted, plus up to a tenth
       as jitter; this doubles each time (default: 0.5)
     - `max_datagram`: the largest UDP call in bytes (default: 8800, the most that libtirpc accepts)
     - `keepalive`: seconds of silence before the client checks on the server (default: never)

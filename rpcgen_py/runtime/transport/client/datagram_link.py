@@ -21,7 +21,7 @@ from rpcgen_py.runtime.errors import (
     RemoteSystemError,
     ReplyTimeout,
 )
-from rpcgen_py.runtime.protocol.send_window import Retransmission, SendWindow
+from rpcgen_py.runtime.protocol.send_window import MAX_HOLD, Retransmission, SendWindow
 from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT, reason_of, reraise_signal_error
 from rpcgen_py.runtime.transport.sockets.waiting import result_of
@@ -60,6 +60,10 @@ class DatagramLink:
     An error doesn't say which datagram it concerns, so only this call can count as undelivered.
     """
 
+    _was_refused = False
+    _alone_until = 0.0
+    """After an error, the next call goes alone, so that another error shows it undelivered."""
+
     def __init__(
         self,
         settings: ClientSettings,
@@ -82,8 +86,14 @@ class DatagramLink:
 
     def opening_time(self, now: float) -> float:
         """Return `now` if a call may start, or else when to ask again unless one ends earlier."""
+        if self._core.pending and now < self._alone_until:
+            return self._alone_until
         is_full = len(self._core.pending) >= self._core.max_pending
         return inf if is_full else self._window.opening_time(now)
+
+    def room(self) -> int:
+        """Return about how many small calls may start now."""
+        return min(self._core.max_pending - len(self._core.pending), self._window.room())
 
     def start_call(self, procedure: Procedure[..., R], args: bytes) -> PendingCall[R]:
         """Send a call and register it. Raises `NotSentError`."""
@@ -99,6 +109,8 @@ class DatagramLink:
             self._window.add(pending.retransmission, len(pending.message))
         else:  # a single call overflows nothing, and is spared the window's cost
             self._sole_xid = pending.xid
+            self._alone_until = now + MAX_HOLD if self._was_refused else 0.0
+            self._was_refused = False
         self._core.expect_reply(pending)
 
     def transmit(self, message: bytes) -> None:
@@ -149,7 +161,7 @@ class DatagramLink:
                 hint = f"if its result has more than {MAX_DATAGRAM} bytes, use TCP"
                 call.error.args = (f"{call.error.reason}; {hint}",)
 
-    def drain(self, failure: OSError | None = None) -> None:
+    def drain(self, failure: OSError | None = None, *, ignores_errors: bool = False) -> None:
         """Handle the replies that have arrived, and only then `failure`, or any other error.
 
         The kernel reports errors first, although a server may reply and then exit.
@@ -164,11 +176,12 @@ class DatagramLink:
             except OSError as error:
                 reraise_signal_error(error)
                 failure = failure or error.with_traceback(None)  # it would keep the client alive
-        if failure is not None:
+        if failure is not None and not ignores_errors:
             self._fail_calls(failure)
 
     def _fail_calls(self, error: OSError) -> None:
         calls = list(self._core.pending.values())
+        self._was_refused = True
         if isinstance(error, ConnectionError):  # Windows reports a closed port as a reset
             error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         if len(calls) > 1 and self._sockets.can_open:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
 from heapq import heappop, heappush
 from math import inf
@@ -79,6 +80,12 @@ def test_window_grows_on_a_long_round_trip(round_trip: float) -> None:
     assert 5000 / last_time > 2000
 
 
+def test_window_grows_if_replies_overtake_each_other() -> None:
+    delay = random.Random(1).uniform  # noqa: S311
+    last_time, _ = run_burst(2000, lambda _, now: now + delay(0.015, 0.045))[-1]
+    assert 2000 / last_time > 1500
+
+
 def test_window_starts_small_after_a_pause() -> None:
     run_burst(500, lambda *_: inf, window=(window := SendWindow()))
     sends = run_burst(50, lambda _, now: now + 0.0001, window=window, now=10.0)
@@ -90,8 +97,8 @@ def test_calls_of_a_burst_are_retransmitted_at_spread_times(first_xid: int) -> N
     calls = [Retransmission(0.0, 1.0, first_xid + i) for i in range(100)]
     for interval in (1, 2, 4):
         delays = [call.due_time / interval for call in calls]
-        assert all(1 <= delay <= 1.5 for delay in delays)
-        tenths = [int((delay - 1) * 20) for delay in delays]
+        assert all(1 <= delay <= 1.1 for delay in delays)
+        tenths = [int((delay - 1) * 100) for delay in delays]
         assert max(map(tenths.count, tenths)) <= 12
         for call in calls:
             call.record_resend(0.0)

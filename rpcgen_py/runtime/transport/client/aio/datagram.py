@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from functools import partial
+from itertools import islice
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 from weakref import ref
@@ -135,7 +136,9 @@ class AsyncDatagramConnection(AsyncConnection):
 
     def _wake_first(self) -> None:
         if self._queue:
-            wake(next(iter(self._queue.values())))
+            # Each is first by the time it runs, so all that fit start in one turn of the loop.
+            for future in islice(self._queue.values(), max(self._link.room(), 1)):
+                wake(future)
 
     async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
         self._binding.enter()

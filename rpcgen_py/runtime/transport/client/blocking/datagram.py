@@ -90,7 +90,9 @@ class DatagramConnection(SharedConnection):
         core, link = self._core, self._link
         core.check_can_send(monotonic(), deadline)
         if core.pending:
-            link.drain()  # or the window would take answered calls for slow ones
+            # Without this, the window would take answered calls for slow ones. With
+            # `wait_for_ready`, a closed port must not fail them, as a retransmission may get in.
+            link.drain(ignores_errors=self._dialer.settings.wait_for_ready)
             while (opening_time := link.opening_time(now := monotonic())) > now:
                 self._advance(now, min(opening_time, deadline))
                 core.check_can_send(monotonic(), deadline)

@@ -194,3 +194,43 @@ async def test_refusal_of_a_cancelled_call_does_not_resend_another() -> None:
             with pytest.raises(RpcError) as caught:
                 await delivered
     assert (caught.value.executed, service.seen) == ("unknown", [])
+
+
+@pytest.mark.usefixtures("patient_window")
+async def test_all_calls_that_fit_start_in_one_turn() -> None:
+    with silent_server() as (server, address):
+        async with connect_async(address, retransmit_after=NEVER) as client:
+            tasks = [client.submit(ECHO, b"") for _ in range(20)]
+            await asyncio.sleep(0)
+            for call, source in queued_datagrams(server):
+                server.sendto(echo_of(call), source)
+            await tasks[MIN_SLOTS]
+            assert len(queued_datagrams(server)) >= MIN_SLOTS
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def test_calls_that_wait_during_an_outage_are_not_sent() -> None:
+    with silent_server() as (server, address):
+        server.close()
+        async with connect_async(address) as client:
+            calls = (client.submit(ECHO, b"") for _ in range(200))
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert sum(error.executed == "no" for error in errors) >= 180
+
+
+def test_submit_leaves_earlier_calls_to_wait_for_the_server() -> None:
+    with serving(UDP) as (_, _, address):
+        client = connect(address, wait_for_ready=True, retransmit_after=0.01)
+    with client, socket.socket(type=socket.SOCK_DGRAM) as server:
+        futures = [client.submit(ECHO, b"early") for _ in range(2)]
+        server.bind(("127.0.0.1", parse_address(address).port))
+        futures.append(client.submit(ECHO, b"late"))
+        results = in_thread(lambda: [future.result() for future in futures])
+
+        def answer() -> bool:
+            for call, source in queued_datagrams(server):
+                server.sendto(echo_of(call), source)
+            return results.done()
+
+        wait_until(answer)
+        assert results.result() == [b"early", b"early", b"late"]

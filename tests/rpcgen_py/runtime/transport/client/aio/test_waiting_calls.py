@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from rpcgen_py import connect_async
-from rpcgen_py.errors import RpcError
+from rpcgen_py.errors import RpcError, SendTimeout
 from tests.rpcgen_py.runtime.transport.service import ECHO
 
 CALLS = 300
@@ -67,3 +68,22 @@ async def test_cancelled_call_does_not_search_the_others(
                 assert task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
     assert comparisons <= CALLS
+
+
+async def test_call_that_is_woken_too_late_passes_its_turn_on() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+        async with connect_async(address, max_pending=1) as client:
+            first = client.submit(ECHO, b"first")
+            late = asyncio.create_task(client.call(ECHO, ECHO.pack_args(b"late"), 0.05))
+            last = client.submit(ECHO, b"last")
+            await asyncio.sleep(0)
+            first.cancel()
+            time.sleep(0.06)  # noqa: ASYNC251 (the slot and the deadline fall into one turn)
+            with pytest.raises(SendTimeout):
+                await late
+            with server.accept()[0] as peer:
+                peer.setblocking(False)
+                while b"last" not in await asyncio.get_running_loop().sock_recv(peer, 1000):
+                    pass
+            last.cancel()
