@@ -189,8 +189,9 @@ def run_policy_edit(options: argparse.Namespace) -> None:
 
 
 def _run_editor(editor: str, name: str) -> None:
-    # env(1) also runs a script without `#!`, and says why it cannot run a command.
-    if code := subprocess.call(["env", *shlex.split(editor), name]):  # noqa: S603, S607
+    # The shell also runs a script without `#!`, and says why it cannot run a command.
+    command = ["/bin/sh", "-c", 'exec "$@"', "kvctl", *shlex.split(editor), name]
+    if code := subprocess.call(command):  # noqa: S603
         raise InvalidRequestError(f"{editor} failed with exit code {code}; check EDITOR")
 
 

@@ -16,7 +16,7 @@ from tests.support.environment.network_namespaces import run_in_process
 
 PREFIX = "for all keys that begin with 'config/', use get --prefix config/"
 WILDCARD = f"* is not a wildcard; {PREFIX}"
-REVERSED = "the range is empty, because 'a' sorts before 'z'; swap them, or get each"
+REVERSED = "the range is empty: 'a' sorts before 'z'; swap them, or get each key alone"
 
 
 @pytest.fixture(scope="module")
