@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore._generated import admin, kv
 from kvstore.client.base.error_mapping import check_reply, map_rpc_error
 from kvstore.client.base.members import is_local
+from kvstore.client.base.rpcbind import needs_port
 from kvstore.errors import InvalidRequestError
 from rpcgen_py.errors import RpcError, XdrError
 
@@ -45,7 +46,8 @@ class Account:
 
     def check_address(self, address: str) -> None:
         """Raise `InvalidRequestError` if others could read the password on its way to a node."""
-        if not (self._is_encrypted or is_local(address)):
+        # A host without a port is checked once rpcbind has named its address.
+        if not (self._is_encrypted or needs_port(address) or is_local(address)):
             raise InvalidRequestError(
                 f"{address}: a password needs TLS, except on loopback or a Unix socket; use TLS "
                 "(tls=True, kvctl --tls)"

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 import rpcgen_py
 from kvstore._generated import kv
-from kvstore.errors import NodeUnreachableError
+from kvstore.errors import InvalidRequestError, NodeUnreachableError
 from rpcgen_py import Address, parse_address
-from rpcgen_py.errors import RpcError
-from rpcgen_py.lowlevel import RotatingAddress, resolve
+from rpcgen_py.errors import ConnectError, RpcError
+from rpcgen_py.lowlevel import FoundAddress, RotatingAddress, resolve
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _MAX_SECONDS: Final = 5.0
 """Timeout of one lookup. Nothing can interrupt its thread, for which `asyncio.run` waits."""
@@ -25,12 +28,14 @@ def parse_server(address: str) -> Address:
     return parse_address(f"{address}:0" if needs_port(address) else address)
 
 
-def look_up_port(address: str, seconds: float, rotations: dict[str, RotatingAddress]) -> str:
+def look_up_port(address: str, seconds: float, check: Callable[[str], None]) -> str:
     """Ask the host's rpcbind, and return the address to connect to. Raises `NodeUnreachableError`.
 
     A connection to that address asks again whenever it cannot connect, so it follows a node that
     restarts on another port. The exception is a name for several hosts: an rpcbind still names its
-    node when that has failed, so the name gets the port, and is entered in `rotations`.
+    node when that has failed, so the name gets the port, as a `RotatingAddress`.
+
+    rpcbind may name any address, so each must pass `check`, which raises `InvalidRequestError`.
     """
     host, seconds = parse_server(address).host, min(seconds, _MAX_SECONDS)
     try:
@@ -43,5 +48,15 @@ def look_up_port(address: str, seconds: float, rotations: dict[str, RotatingAddr
         unreachable.server = address
         raise unreachable from error
     if len(set(families)) < len(families):  # one address of each family is still one host
-        found = rotations[address] = RotatingAddress(str(named))
-    return found
+        check(str(named))
+        return RotatingAddress(str(named))
+    check(found)
+
+    def locate_again(**options: float) -> str:
+        try:
+            check(moved := cast("FoundAddress", found).locate_again(**options))
+        except InvalidRequestError as error:
+            raise ConnectError(str(error)) from None
+        return moved
+
+    return FoundAddress(parse_address(found), host, locate_again)

@@ -73,14 +73,19 @@ class Settings(NamedTuple):
             account.check_address(address)
         return self._replace(account=account)
 
+    def check_address(self, address: str) -> None:
+        """Raise `InvalidRequestError` if the password must not be sent to an address."""
+        if self.account is not None:
+            self.account.check_address(address)
+
     def for_node(self, address: str, seconds: float, *, is_async: bool = False) -> ConnectOptions:
         """Return the arguments to connect to the node at `address` within `seconds`.
 
         Raises `InvalidRequestError` if the password must not be sent there.
         """
         on_connect: Callable[[Any], object] | None = None
+        self.check_address(address)  # another node may have named it
         if self.account is not None:
-            self.account.check_address(address)  # another node may have named it
             log_in = self.account.log_in_async if is_async else self._log_in
             on_connect = partial(log_in, address)
         elif self.on_connect is not None:

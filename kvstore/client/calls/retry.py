@@ -388,6 +388,7 @@ class NodeSelector:
         self._connect_addresses = {a: RotatingAddress(a) for a in self.addresses if _has_name(a)}
         self.rotations = self._connect_addresses
         """The addresses whose host names may stand for several nodes, which calls may try."""
+        self._found: dict[str, str] = {}
         self._avoided: dict[str, tuple[float, float]] = {}
         """For each address: the time until which calls avoid it, and the length of that period."""
         self._slowness = 1.0
@@ -415,11 +416,18 @@ class NodeSelector:
 
     def connect_address(self, address: str) -> str:
         """Return `address` as a driver must pass it to `connect`, so that it can rotate."""
-        return self._connect_addresses.get(address, address)
+        return self._found.get(address) or self._connect_addresses.get(address, address)
+
+    def record_lookup(self, address: str, found: str) -> None:
+        """Keep the result of `look_up_port`, so that further connections need no rpcbind."""
+        self._found[address] = found
+        if isinstance(found, RotatingAddress):
+            self.rotations[address] = found
 
     def stay_with(self, other: NodeSelector) -> None:
         """For each host name, use the node that `other` uses, even after it has failed."""
         self._connect_addresses, self.rotations = other.rotations, {}
+        self._found = other._found
 
     def next_after(self, address: str) -> str:
         """Return the node to try after `address`."""

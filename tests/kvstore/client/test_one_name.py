@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -14,7 +15,7 @@ import kvstore
 from kvstore._generated import admin, kv
 from kvstore.cli.main import PROGRAM
 from kvstore.client.admin import Admin
-from kvstore.errors import NodeFailedError, NodeUnreachableError
+from kvstore.errors import InvalidRequestError, NodeFailedError, NodeUnreachableError
 from rpcgen_py import Server
 from rpcgen_py.runtime.programs.program import GeneratedServer
 from rpcgen_py.runtime.wire.address import Address, FoundAddress
@@ -104,6 +105,38 @@ def test_clients_leave_node_that_rpcbind_names(
         assert store.get("k").text == "v"
     with Admin(NAME, timeout=30) as client:
         assert not client.has_plain_tcp()  # the status of any fake node
+
+
+def test_further_connections_need_no_rpcbind(
+    cluster: Cluster, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers = [f"tcp://{HOSTS[0]}:{port}"]
+    monkeypatch.setattr("rpcgen_py.find", lambda *_, **__: answers.pop())
+    with kvstore.connect(HOSTS[0], timeout=30) as store, store.watch("k") as watch:
+        in_thread = threading.Timer(0.1, store.put, ("k", "v"))
+        in_thread.start()  # while the watch occupies a connection
+        assert next(watch).key == b"k"
+        in_thread.join()
+
+
+@pytest.mark.parametrize("is_first_lookup", [True, False])
+def test_password_does_not_follow_rpcbind_off_the_host(
+    port: int, connect: Connect, is_first_lookup: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The second of the addresses on loopback stands for another host."""
+    here, elsewhere = (Address("tcp", host, port) for host in HOSTS[:2])
+    found = FoundAddress(
+        elsewhere if is_first_lookup else here, here.host, lambda **_: str(elsewhere)
+    )
+    monkeypatch.setattr("rpcgen_py.find", lambda *_, **__: found)
+    monkeypatch.setattr("kvstore.client.base.account.is_local", lambda text: here.host in text)
+    with (
+        socket.create_server((elsewhere.host, port)) as stranger,
+        connect(here.host, user="web", password="long password", timeout=0.5) as store,  # noqa: S106
+    ):
+        with pytest.raises(InvalidRequestError if is_first_lookup else NodeUnreachableError):
+            store.get("k")
+        assert not select.select([stranger], [], [], 0)[0]
 
 
 async def test_lookup_does_not_block_the_event_loop(
