@@ -191,6 +191,21 @@ def test_endless_input_is_refused(command):
     assert result.stderr.count(b"\n") == 1
 
 
+def test_file_size_is_limited(file, capsys):
+    file.write_text("#" * (1 << 20))
+    assert read_policy(file).source
+    file.write_text("#" * ((1 << 20) + 1))
+    with pytest.raises(PolicyError, match="longer than 1048576 bytes"):
+        read_policy(file)
+    for arguments in (["@file"], ETCD):
+        file.write_text("#" * (1 << 16))
+        assert parse(arguments)
+        file.write_text("#" * ((1 << 16) + 1))
+        with pytest.raises(SystemExit):
+            parse(arguments)
+        assert "longer than 65536 bytes" in capsys.readouterr().err
+
+
 def test_piped_import_is_limited(monkeypatch):
     monkeypatch.setattr(import_, "MAX_PIPED_BYTES", 10)
     monkeypatch.setattr("tests.kvstore.cli.scripted_server.BytesIO", Pipe)

@@ -19,14 +19,14 @@ ROWS = {
 }
 """The first two cells of each row: its name, and its limit."""
 
-_FACTORS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20, " days": 86400}
+_FACTORS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20, " GiB": 1 << 30, " days": 86400}
 
 
 def numbers_in(text: str) -> tuple[Any, ...]:
     """Return the numbers in a text, as `int` if they are whole. Units are bytes and seconds."""
     numbers = [
         float(digits.replace(",", "")) * _FACTORS[unit]
-        for digits, unit in re.findall(r"(\d+(?:,\d{3})*(?:\.\d+)?)( [KM]iB| days)?", text)
+        for digits, unit in re.findall(r"(\d+(?:,\d{3})*(?:\.\d+)?)( [KMG]iB| days)?", text)
     ]
     return tuple(int(number) if number.is_integer() else number for number in numbers)
 

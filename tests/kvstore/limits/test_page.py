@@ -7,15 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from kvstore._generated import kv
+from kvstore._generated import admin, kv
 from kvstore.api.http import http2, messages, quotas, requests
+from kvstore.cli.commands import import_, txn
 from kvstore.client.base import validation
 from kvstore.config import MAX_WATCHES, NodeConfig
 from kvstore.engine.cluster.replica.options import ReplicaOptions
 from kvstore.limits import Limit
 from kvstore.mvcc import command_results
-from kvstore.server import event_loop, http_listener, rpc_server
-from kvstore.service import forwarding
+from kvstore.server import event_loop, http_listener, options_file, rpc_server
+from kvstore.service import forwarding, toml_text
 from kvstore.service.watch_quota import CALLER_SHARE
 from rpcgen_py.runtime.transport.server.limits import Limits
 from rpcgen_py.runtime.transport.sockets.system import MIN_PROGRESS
@@ -30,6 +31,10 @@ LIMITS: dict[str, tuple[object, ...]] = {
     "a request": ("test_request_size_is_limited", kv.KV_REQUEST_MAX),
     "a write": ("test_change_of_more_keys_is_rejected", kv.KV_CHANGE_KEYS_MAX),
     "a lease": ("test_keys_of_a_lease_are_limited", command_results.LEASE_KEYS_MAX),
+    "a policy": ("test_file_size_is_limited", admin.ADMIN_POLICY_MAX, toml_text.MAX_DEPTH),
+    "an options file or a login": ("test_file_size_is_limited", options_file.MAX_FILE_SIZE),
+    "a transaction in JSON": ("test_endless_input_is_refused", txn.READ_LIMIT),
+    "an import": ("test_piped_import_is_limited", import_.MAX_LINE_LENGTH, import_.MAX_PIPED_BYTES),
     "a TTL": ("test_value_is_kept_or_refused", 0.001, command_results.LEASE_TTL_MAX_MS / 1000),
     "a maximum age": ("test_value_is_kept_or_refused", 0.001, validation.MAX_AGE),
     "calls_per_connection": (

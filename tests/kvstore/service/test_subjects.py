@@ -16,6 +16,8 @@ from kvstore.service.subjects import normalize_subject
 from rpcgen_py import Identity, Peer
 from rpcgen_py.runtime.tls.session import subject_of
 
+pytestmark = pytest.mark.core
+
 NAMES = st.sampled_from(["commonName", "organizationName", "emailAddress", "surname", "1.2.3"])
 VALUES = st.text(' ,+"\\<>;#=/\0\nax41é', min_size=1)
 
