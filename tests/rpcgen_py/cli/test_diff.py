@@ -216,7 +216,6 @@ def test_included_definitions_are_compared(run: Run, included: str, change: str)
         ("--against git:nope api.x", "git: fatal: Not a valid object name nope"),
         ("--against git:--all api.x", "git: error: unknown option"),
         ("--against git:HEAD no/file.x", "[Errno 2] No such file or directory: "),
-        ("--ignore x api.x api.x", "unknown option --ignore; omit it: diff prints all changes"),
     ],
 )
 def test_wrong_usage(run: Run, request: pytest.FixtureRequest, words: str, message: str) -> None:

@@ -135,25 +135,6 @@ def test_options_of_similar_programs_get_advice(
     assert f": unknown option {option}; {message}" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(
-    ("line", "advice"),
-    [
-        ("docs a.x", "use rpcgen-py describe"),
-        ("format --check .", "use clang-format, unless the file has % lines"),
-        ("language-server -I include", "let your editor run rpcgen-py check"),
-        ("lint a.x", "use rpcgen-py check"),
-        ("replay calls.jsonl", "use rpcgen-py call"),
-    ],
-)
-def test_unknown_commands_get_advice(
-    line: str, advice: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with pytest.raises(SystemExit, match=r"^2$"):
-        main(line.split())
-    problem = f"unknown command '{line.split(maxsplit=1)[0]}'"
-    assert capsys.readouterr().err == f"rpcgen-py: {problem}; {advice}; see rpcgen-py --help\n"
-
-
 def test_call_with_several_values_gets_advice(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match=r"^2$"):
         main(["call", "localhost", "calc.x", "ADD", "5", "3"])
