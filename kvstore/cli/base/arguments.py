@@ -50,7 +50,6 @@ _ADVICE: Final = {
     "use kvctl watch PREFIX --prefix": "psubscribe",
     "use kvctl watch '' --prefix": "monitor",
     "use kvctl status": "info, leader",
-    "use kvctl status --cluster -v": "top",
     "to measure the speed, run 'make bench' in the source code": "check",
     "use kvctl cluster start": "start, up",
     "use kvctl cluster stop": "down, stop",
@@ -74,7 +73,7 @@ _ADVICE: Final = {
     "use --tls-cert=FILE": "--cert, --cert-file, --client-cert",
     "use --tls-key=FILE": "--client-key, --key, --key-file",
 }
-"""Hints for removed commands, and for commands and options of etcdctl, redis-cli or consul.
+"""Hints for commands and options of etcdctl, redis-cli or consul.
 
 Each hint maps to the comma-separated words that trigger it.
 """

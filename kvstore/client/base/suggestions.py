@@ -1,4 +1,4 @@
-"""Hints for users who try names from redis-py, etcd3 or kazoo, or a former name."""
+"""Hints for users who try names from redis-py, etcd3 or kazoo."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ _ADVICE: Final = {
         "expire set setex"
     ),
     "write update(key, lambda old: str(int(old or 0) + 1))": "Counter decr incr incrby",
-    "write update(key, function)": "change",
     "write put(key, value, if_revision=0), which raises ConflictError if the key exists": (
         "create put_if_not_exists setnx"
     ),
