@@ -1,6 +1,6 @@
-"""The class that the store returns for a key.
+"""The class that the store returns for a key, and the ways to write keys, values and leases.
 
-The generated decoders return it for the struct `kv_item` of kv.x, which has the same fields.
+The generated decoders return `Item` for the struct `kv_item` of kv.x, which has the same fields.
 """
 
 from __future__ import annotations
@@ -43,6 +43,17 @@ class Item(Struct, frozen=True, gc=False):
         import json
 
         return json.loads(self.value)
+
+
+class Base64(Struct, frozen=True, forbid_unknown_fields=True):
+    """A key or value that a JSON or TOML file gives as `{"base64": …}` instead of as text."""
+
+    base64: bytes
+
+
+def bytes_of(data: str | Base64) -> bytes:
+    """Return the bytes of a key or value from a JSON or TOML file."""
+    return data.encode() if isinstance(data, str) else data.base64
 
 
 def quote_key(key: bytes) -> str:

@@ -23,6 +23,7 @@ import msgspec
 from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM, decode_text, open_text
 from kvstore import lock_keys
 from kvstore.cli.base.output import format_key_count, item_as_json, print_message
+from kvstore.item import Base64, bytes_of
 from kvstore.json_fields import as_json
 from kvstore.repair.saved_snapshot import MAGIC, SavedState
 
@@ -137,10 +138,6 @@ class KeyFilter:
 FORMAT: Final = "kvctl export v1"
 
 
-class _Base64(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    base64: bytes
-
-
 _Scalar: TypeAlias = int | float | str | bool | None
 """A field that is not imported. It cannot nest, so nothing in a file is deeper than its format."""
 
@@ -157,10 +154,10 @@ class _Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     The fields after `namespace` describe the key in its old cluster, and are not imported.
     """
 
-    key: str | _Base64 | None = None
-    value: str | _Base64 | None = None
+    key: str | Base64 | None = None
+    value: str | Base64 | None = None
     count: int | None = None
-    namespace: str | _Base64 = ""
+    namespace: str | Base64 = ""
     create_revision: _Scalar = None
     mod_revision: _Scalar = None
     key_version: _Scalar = None
@@ -178,8 +175,8 @@ class _Header(_Format, frozen=True, forbid_unknown_fields=True):
     revision: int | None = None
     newest_revision: int | None = None
     policy: str | bool = False
-    prefix: str | _Base64 | None = None
-    key: str | _Base64 | None = None
+    prefix: str | Base64 | None = None
+    key: str | Base64 | None = None
 
 
 _DECODER: Final = msgspec.json.Decoder(_Line)
@@ -260,8 +257,8 @@ def read_json_lines(file: TextIO) -> Iterator[KeyRecord]:
         try:
             record = _DECODER.decode(line)
             if record.key is not None and record.value is not None:
-                key, value = _as_bytes(record.key), _as_bytes(record.value)
-                yield KeyRecord(key, value, location, namespace=_as_bytes(record.namespace))
+                key, value = bytes_of(record.key), bytes_of(record.value)
+                yield KeyRecord(key, value, location, namespace=bytes_of(record.namespace))
                 continue
         except msgspec.MsgspecError as error:
             if not (line.endswith("\n") or isinstance(error, msgspec.ValidationError)):
@@ -287,10 +284,6 @@ def _read_numbered_lines(file: TextIO) -> Iterator[tuple[int, str]]:
     for number, line in enumerate(iter(lambda: file.readline(MAX_LINE_LENGTH + 1), ""), 2):
         if not _check_line(line, number).isspace():
             yield number, line
-
-
-def _as_bytes(text: str | _Base64) -> bytes:
-    return text.encode() if isinstance(text, str) else text.base64
 
 
 _CHUNK_SIZE: Final = 1 << 20

@@ -41,7 +41,7 @@ from kvstore.client.base.validation import checked_value, key_range, range_to_de
 from kvstore.client.calls import changes, reads
 from kvstore.client.results import TxnDelete, TxnPut
 from kvstore.errors import InvalidRequestError, KvError, ProtocolError
-from kvstore.item import to_int64
+from kvstore.item import Base64, bytes_of, to_int64
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -54,11 +54,7 @@ Part = TypeVar("Part")
 T = TypeVar("T")
 
 
-class _Base64(Struct, forbid_unknown_fields=True):
-    base64: bytes
-
-
-_Data = str | _Base64
+_Data = str | Base64
 _Number = Annotated[int, Meta(ge=0)]
 
 
@@ -156,7 +152,7 @@ def _build_parts(name: str, parts: Iterable[Part], build: Callable[[Part], T]) -
 
 
 def _decode_data(data: _Data | None) -> bytes | None:
-    return data.encode() if isinstance(data, str) else None if data is None else data.base64
+    return None if data is None else bytes_of(data)
 
 
 def _parse_lease(text: str) -> int:
