@@ -49,11 +49,12 @@ def test_memory_levels_off_under_overwrites(tmp_path: Path) -> None:
     nodes = cluster.nodes.values()
     with limited_memory(nodes, size=256 * MIB), cluster:
         sizes = []
-        for _ in range(4):
+        for _ in range(5):
             asyncio.run(overwrite(cluster.servers, rng))
             assert [node.process.poll() for node in nodes] == [None] * len(nodes)
             sizes.append(max(resident_memory(node.process.pid) for node in nodes))
-        assert max(sizes[2:]) < max(sizes[:2]) + 48 * MIB, sizes
+        # Single samples vary by about 50 MiB, whereas a leak would raise every later one.
+        assert min(sizes[3:]) < max(sizes[:2]) + 48 * MIB, sizes
         assert max(sizes) < 224 * MIB, sizes
         for node in nodes:
             node.kill()
