@@ -44,7 +44,7 @@ int kv_store_version(void);  /* of the library that is loaded */
 #define KV_TOO_LARGE 3     /* a key or a value exceeds its limit */
 #define KV_COMPACTED 4     /* a watch or a list needs changes that are gone; list the keys again */
 #define KV_WRONG_CLUSTER 8 /* every node now belongs to another cluster; a new store would use that */
-#define KV_DENIED 9        /* the policy forbids the call, or the password or a certificate is wrong */
+#define KV_DENIED 9        /* the policy forbids the call, the password is wrong, or TLS fails with every node */
 #define KV_NO_SPACE 19     /* the cluster is full; deletes still work */
 #define KV_UNAVAILABLE 21  /* no node could serve the call in time; try again later */
 #define KV_FAILED 22       /* every node has failed, and needs an operator */

@@ -242,7 +242,7 @@ static bool start_tls(struct connection *connection)
     if (!exchange(connection, &NULL_CALL, NULL, NULL))
         return false;
     if (strcmp(connection->verifier_body, "STARTTLS") != 0)
-        return connection_fail(connection, KV_DENIED, "the node offers no TLS; start kvd with --tls-cert");
+        return connection_fail(connection, TLS_FAILED, "the node offers no TLS; start kvd with --tls-cert");
     if (connection->input_start < connection->input_end) /* or plain text would pass as encrypted */
         return fail_with(connection, KV_BAD_REPLY);
     connection->credential.oa_flavor = AUTH_NONE;

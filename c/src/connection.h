@@ -15,7 +15,11 @@
 
 #define CODEC(function) ((xdrproc_t) (void (*)(void)) (function))
 
-enum { INTERRUPTED = -100 }; /* the code of a long poll that a signal has ended */
+/* Codes that stay inside the library. */
+enum {
+    INTERRUPTED = -100, /* a signal has ended a long poll */
+    TLS_FAILED          /* KV_DENIED, but only for this node */
+};
 enum { TEXT_BYTES = KV_TEXT_MAX + 512, LOGIN_MAX = 4096 };
 
 struct address {

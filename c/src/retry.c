@@ -49,7 +49,7 @@ static bool is_transient(int code)
 
 static bool is_node_failure(int code)
 {
-    return code == KV_FAILED || code == KV_WRONG_CLUSTER || code == KV_BAD_REPLY;
+    return code == KV_FAILED || code == KV_WRONG_CLUSTER || code == KV_BAD_REPLY || code == TLS_FAILED;
 }
 
 /* Return whether a write's earlier attempts would have had this result too. etcd records no leases. */
@@ -119,7 +119,7 @@ static int attempt(kv_store *store, struct request *request)
         store->may_have_happened |= request->is_write && connection->may_have_executed;
         /* A member's address came from a node, and another program may listen there now. */
         if (store->cluster.current >= store->cluster.configured_count && code != KV_NO_MEMORY &&
-            code != INTERRUPTED)
+            code != INTERRUPTED && code != TLS_FAILED)
             code = KV_UNAVAILABLE;
         if (code != KV_UNAVAILABLE || !request->has_node_error)
             store_fail(store, code, "%s: %s", node, connection->problem);
@@ -218,7 +218,7 @@ static int call_nodes(kv_store *store, struct request *request)
         size_t node = cluster->current;
         plan.failures[node] = is_node_failure(code) ? MIN(plan.failures[node] + 1, KV_NODES_MAX) : 0;
         plan.attempts[node]++;
-        plan.has_tried_member |= node >= cluster->configured_count && request->reply == NULL;
+        plan.has_tried_member |= node >= cluster->configured_count && !request->reply && code != TLS_FAILED;
         plan.requested_pause = MAX(plan.requested_pause, error_of(request)->retry_after_ms * MILLISECOND);
         /* All writes go to the leader, so another node cannot help if that is busy. */
         bool must_stay = code == KV_BUSY && request->is_write;
@@ -229,7 +229,7 @@ static int call_nodes(kv_store *store, struct request *request)
         }
         bool is_in_round = !must_stay && choose_next_node(cluster, &plan);
         if (have_all_failed(cluster, &plan))
-            return code;
+            return code == TLS_FAILED ? KV_DENIED : code;
         if (store->may_have_happened && request->arguments.header.session == 0)
             return KV_UNAVAILABLE; /* a retry could apply it twice */
         /* If a late retry timed out, the caller could no longer be sure that nothing was written. */

@@ -110,11 +110,11 @@ static bool fail_tls(struct connection *connection)
     const char *text = take_error(&reason);
     long verdict = connection->tls ? SSL_get_verify_result(connection->tls) : X509_V_OK;
     if (verdict != X509_V_OK)
-        return connection_fail(connection, KV_DENIED, "cannot trust the node's certificate: %s; check "
+        return connection_fail(connection, TLS_FAILED, "cannot trust the node's certificate: %s; check "
                                "tls_ca and tls_server_name, or their KVCTL_ variables",
                                X509_verify_cert_error_string(verdict));
     if (reason > SSL_AD_REASON_OFFSET && reason < SSL_AD_REASON_OFFSET + 256) /* an alert */
-        return connection_fail(connection, KV_DENIED, "the node has ended TLS: %s; check tls_cert and "
+        return connection_fail(connection, TLS_FAILED, "the node has ended TLS: %s; check tls_cert and "
                                "tls_key, or their KVCTL_ variables", text);
     return connection_fail(connection, KV_UNAVAILABLE, "TLS has failed: %s", text);
 }
