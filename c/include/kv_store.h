@@ -14,13 +14,16 @@
  * It returns one of the codes below, and kv_store_error says what to do. The store stays usable after
  * every error. Before you repeat a failed write, ask kv_store_may_have_happened.
  *
- * Threads and fork. The library starts no thread. Only one thread may use a store at a time, so open
- * one for each thread. After a fork, parent and child can both keep using a store, even if the child
- * closes its inherited descriptors, unless another thread was in a call on that store.
+ * Threads. The library starts no thread. Only one thread may use a store at a time, so open one for each
+ * thread. The exception is kv_store_interrupt.
+ *
+ * Fork. Parent and child can both keep using a store, even if the child closes its inherited descriptors,
+ * unless another thread was in a call on that store. With TLS, fork before you start threads, or while no
+ * other thread is in OpenSSL or in a call on any store: the child could wait for ever for OpenSSL's locks.
  *
  * Signals. The library changes neither handlers nor the mask, and never raises SIGPIPE, prints or exits.
- * Your handlers run during a call, which then continues; only a watch returns early. Don't call the
- * library from a handler.
+ * Your handlers run during a call, which then continues; only a watch returns early. A handler may call
+ * kv_store_interrupt and kv_store_strerror, but no other function.
  */
 #ifndef KV_STORE_H
 #define KV_STORE_H
@@ -44,13 +47,16 @@ int kv_store_version(void);  /* of the library that is loaded */
 #define KV_TOO_LARGE 3     /* a key or a value exceeds its limit */
 #define KV_COMPACTED 4     /* a watch or a list needs changes that are gone; list the keys again */
 #define KV_WRONG_CLUSTER 8 /* every node now belongs to another cluster; a new store would use that */
-#define KV_DENIED 9        /* the policy forbids the call, the password is wrong, or TLS fails with every node */
+#define KV_DENIED 9        /* the policy forbids it, the password is wrong, or TLS fails with every node */
 #define KV_NO_SPACE 19     /* the cluster is full; deletes still work */
 #define KV_UNAVAILABLE 21  /* no node could serve the call in time; try again later */
 #define KV_FAILED 22       /* every node has failed, and needs an operator */
 #define KV_CONFLICT (-1)   /* somebody else has written the key, so nothing was written */
 #define KV_NO_MEMORY (-2)  /* malloc has failed in this process */
 #define KV_BAD_REPLY (-3)  /* the server is not a node of the store, or its reply is malformed */
+
+/* Return a code's name and meaning, such as "KV_NOT_FOUND: the key does not exist". It is a constant. */
+const char *kv_store_strerror(int code);
 
 /* Pass a string as the two arguments of a key or a value. This evaluates `text` twice. */
 #define KV_STRING(text) (text), strlen(text)
@@ -82,8 +88,11 @@ kv_store *kv_store_open_sized(const char *servers, const kv_store_options *optio
  * Return a store. It connects on first use, so the nodes need not be running yet. `options` may be NULL.
  *
  * `servers` is a comma-separated list of up to 64 addresses: HOST:PORT, [IPV6]:PORT, /SOCKET, or a HOST
- * whose rpcbind knows the port. Calls also learn the other members, and fall back on them. If `servers`
- * is NULL, it is KVCTL_SERVER, or else localhost:9001, and unset options come from their variables.
+ * whose rpcbind knows the port. If it is NULL, it is KVCTL_SERVER, or else localhost:9001, and unset
+ * options come from their variables.
+ *
+ * Calls also learn the other members, and fall back on them. But local addresses (localhost, loopback and
+ * sockets) never lead to another host, so to outlive the node on your own host, list the others too.
  *
  * On failure, return NULL and set errno to EINVAL or ENOMEM; kv_store_error(NULL) then says why. All
  * functions accept that NULL, and return KV_INVALID with the same text.
@@ -146,13 +155,28 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
  * past them. Begin with the revision of a list, or with 0 for now. `*revision` stays valid after errors,
  * so if you keep calling, you get every change once, and never only a part of a transaction.
  *
- * If nothing changes in time, or a signal handler runs, the code is KV_OK and `*changes` is NULL. After
- * KV_COMPACTED, you have missed changes: list the keys again. It also follows a restore from a backup,
- * unless that reuses revisions, as etcd's does by default. In an outage, the call returns KV_UNAVAILABLE
- * within 10 seconds plus the store's timeout, or after a signal once it has tried each node.
+ * If nothing changes in time, the code is KV_OK and `*changes` is NULL. After KV_COMPACTED, you have
+ * missed changes: list the keys again. It also follows a restore from a backup, unless that reuses
+ * revisions, as etcd's does by default. In an outage, the call returns KV_UNAVAILABLE within 10 seconds
+ * plus the store's timeout.
+ *
+ * If a signal handler runs in this thread, the call returns early, as if its time were up. The node goes
+ * on with the watch, and your next call with the same key and revision takes it up again, so a timer costs
+ * nothing. While the call is still looking for a node, it first tries each one, or ends with
+ * KV_UNAVAILABLE. To stop a watch promptly, use kv_store_interrupt.
  */
 int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned flags, uint64_t *revision,
                    uint64_t wait_ms, kv_store_item **changes);
+
+/*
+ * End the store's current watch at once, or else its next one. That returns KV_OK and no changes, but
+ * loses none, because `*revision` stays valid (and may still be 0). Other calls are
+ * not affected, and a name lookup finishes first. Several requests may end just one watch.
+ *
+ * This is safe in any thread and in a signal handler, as long as nobody closes the store meanwhile. After
+ * a fork, it affects only the calling process. For this purpose, a store that watches has an eventfd.
+ */
+void kv_store_interrupt(kv_store *store);
 
 /* ------------------------------------------------------------------------------- writes */
 
@@ -160,7 +184,10 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
 int kv_store_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t value_size,
                  uint64_t *revision);
 
-/* Set a key that expires after `ttl_ms` or somewhat later, or never with 0. A TTL needs `lease` rights. */
+/*
+ * Set a key that expires after `ttl_ms` or somewhat later, or never with 0. A TTL needs `lease` rights. It
+ * starts before the value is sent, so if sending takes longer than that, the code is KV_UNAVAILABLE.
+ */
 int kv_store_put_ttl(kv_store *store, const void *key, size_t key_size, const void *value,
                      size_t value_size, uint64_t ttl_ms, uint64_t *revision);
 
@@ -179,12 +206,13 @@ int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64
 
 /*
  * Keep a key alive for `ttl_ms` more. Begin with `*lease` set to 0, and repeat the call after each third
- * of that time, also after errors, with the same key, TTL and `lease`.
+ * of that time, with the same key, TTL and `lease`. Go on after errors too, and after KV_UNAVAILABLE within
+ * a fraction of a second, because the key may be about to expire.
  *
  * The first call puts the key, even if it exists. Later ones renew it without waking watchers, and put
  * it again if `value` has changed, or if it has expired or was deleted, which also changes `*lease`.
- * While the key holds somebody else's put, they return KV_CONFLICT. A renewal tries several nodes within
- * half of `ttl_ms`. A policy must give you the rights `read`, `write` and `lease`.
+ * While the key holds somebody else's put, they return KV_CONFLICT. A renewal gives up after two thirds of
+ * `ttl_ms`, or the store's timeout. A policy must give you the rights `read`, `write` and `lease`.
  */
 int kv_store_register(kv_store *store, const void *key, size_t key_size, const void *value,
                       size_t value_size, uint64_t ttl_ms, uint64_t *lease);

@@ -16,7 +16,8 @@
  * error that a node has decided, such as KV_COMPACTED, and is NULL after other errors. So always free it.
  *
  * A watch without a position returns at once, to give you one. Otherwise it waits for at most 10 seconds,
- * and less after a signal. The etcd engine executes a retried lease grant or revocation again.
+ * and less after a signal or kv_store_interrupt. The etcd engine executes a retried lease grant or
+ * revocation again.
  *
  * This header includes libtirpc's, which define names such as SUCCESS and CALL. If your program has those
  * too, include it in a file of its own.

@@ -121,12 +121,16 @@ int cluster_refresh(kv_store *store)
     if (now() < cluster->refresh_time + cluster->refresh_pause)
         return KV_OK;
     kv_status_reply *reply;
-    int code = cluster_ask_status(store, &store->connection, &reply);
+    int code = cluster_ask_status(store, store->connection, &reply);
     if (code != KV_OK)
         return code;
     const kv_status_ok *status = &reply->result.kv_status_result_u.ok;
     bool has_leader = reply->result.code == KV_OK && status->leader.id != 0;
     if (has_leader) { /* or else its list may be out of date */
+        const struct address *spare = store->spare_connection->address;
+        if (spare != NULL && spare >= &cluster->nodes[cluster->configured_count] &&
+            spare != store->connection->address)
+            socket_close(store->spare_connection); /* another member may get its entry */
         update_members(cluster, status);
         cluster->is_confirmed |= cluster->id != 0 && now() > cluster->adoption_time + STEP_DOWN_TIME;
     }

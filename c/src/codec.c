@@ -29,15 +29,29 @@ static bool reserve(XDR *stream, char **elements, u_int max_count, size_t elemen
     return true;
 }
 
+/* libtirpc would read the padding into a static array, which is a data race between threads. */
+static bool decode_bytes(XDR *stream, char *bytes, u_int *size, u_int max_size)
+{
+    char padding[BYTES_PER_XDR_UNIT];
+    return xdr_u_int(stream, size) && *size <= max_size && XDR_GETBYTES(stream, bytes, *size) &&
+           XDR_GETBYTES(stream, padding, RNDUP(*size) - *size);
+}
+
+bool_t decode_name(XDR *stream, char *name)
+{
+    return decode_bytes(stream, name, &(u_int) {0}, KV_NAME_MAX);
+}
+
 bool_t block_xdr_bytes(XDR *stream, char **bytes, u_int *size, u_int max_size)
 {
-    return (stream->x_op == XDR_DECODE ? reserve(stream, bytes, max_size, 1) : *bytes || !*size) &&
-           xdr_bytes(stream, bytes, size, max_size);
+    if (stream->x_op == XDR_DECODE)
+        return reserve(stream, bytes, max_size, 1) && decode_bytes(stream, *bytes, size, max_size);
+    return (*bytes || !*size) && xdr_bytes(stream, bytes, size, max_size);
 }
 
 bool_t block_xdr_string(XDR *stream, char **text, u_int max_size)
 {
-    return reserve(stream, text, max_size, 1) && xdr_string(stream, text, max_size); /* only in replies */
+    return block_xdr_bytes(stream, text, &(u_int) {0}, max_size); /* only in replies */
 }
 
 bool_t block_xdr_array(XDR *stream, char **array, u_int *count, u_int max, u_int size, xdrproc_t codec)

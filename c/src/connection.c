@@ -10,8 +10,7 @@
 #include <unistd.h>
 
 #define LAST_FRAGMENT 0x80000000u
-#define PROBE_INTERVAL SECOND                /* of silence during a long poll */
-#define SHORTEST_POLL (100 * MILLISECOND)    /* even a stream of signals leaves time for events */
+#define PROBE_INTERVAL SECOND /* of silence during a long poll */
 
 enum { PROBE_XID = 0, FLAVOR_TLS = 7 };      /* calls have odd xids */
 enum { ADMIN_PROGRAM = 0x31230012, ADMIN_LOGIN = 14 }; /* from admin.x */
@@ -90,34 +89,44 @@ static bool receive_record(struct connection *connection, char **record, size_t 
 }
 
 /* A node that holds a long poll is as silent as one that hangs, so call procedure 0 now and then. */
-static bool probe_if_silent(struct connection *connection)
+static void schedule_probe(struct connection *connection)
 {
-    struct limits *limits = &connection->limits;
-    int64_t start = now(), overdue = limits->poll_end + limits->silence_timeout / 4;
-    if (start >= limits->poll_end || connection->probe_count > 0 ||
-        connection->input_start < connection->input_end || tls_has_input(connection))
-        return true;
-    int error;
-    do {
-        int64_t interval = limits->is_interrupted ? SHORTEST_POLL : PROBE_INTERVAL;
-        error = wait_for(connection->fd, POLLIN, MIN(start + interval, overdue));
-        limits->is_interrupted |= error == EINTR;
-    } while (error == EINTR);
-    if (error == 0)
-        return true;
-    connection->probe_count++;
-    return send_call(connection, PROBE_XID, &NULL_CALL, NULL);
+    const struct limits *limits = &connection->limits;
+    int64_t time = now(), overdue = limits->poll_end + limits->silence_timeout / 4;
+    connection->probe_time = time < limits->poll_end ? MIN(time + PROBE_INTERVAL, overdue) : 0;
 }
 
-/* A signal ends a long poll only after a probe, or frequent signals would hide that the node hangs. */
+/* Wait for the next record of a long poll. The timers outlast a suspension, so signals hide no hung node. */
+static bool await_record(struct connection *connection)
+{
+    while (connection->input_start == connection->input_end && !tls_has_input(connection)) {
+        bool may_probe = connection->probe_count == 0 && connection->probe_time != 0;
+        int64_t wait_end = may_probe ? connection->probe_time : connection->stall_time;
+        int error = wait_in_call(connection->limits.interruption, connection->fd, POLLIN, wait_end, true);
+        if (error == EINTR) {
+            connection->suspended_poll_end = connection->limits.poll_end;
+            return connection_fail(connection, INTERRUPTED, "interrupted");
+        }
+        if (error != ETIMEDOUT || !may_probe)
+            break; /* reading reports an error */
+        connection->probe_count++;
+        if (!send_call(connection, PROBE_XID, &NULL_CALL, NULL))
+            return false;
+    }
+    return true;
+}
+
 static bool receive_reply(struct connection *connection, char **record, size_t *size)
 {
-    while (probe_if_silent(connection) && receive_record(connection, record, size)) {
+    bool is_long_poll = connection->limits.poll_end != 0;
+    if (is_long_poll && connection->suspended_poll_end == 0)
+        schedule_probe(connection);
+    connection->suspended_poll_end = 0;
+    while ((!is_long_poll || await_record(connection)) && receive_record(connection, record, size)) {
         if (*(uint32_t *) *record != PROBE_XID || connection->probe_count == 0)
             return true;
         connection->probe_count--;
-        if (connection->limits.is_interrupted && connection->limits.poll_end != 0)
-            return connection_fail(connection, INTERRUPTED, "interrupted");
+        schedule_probe(connection);
     }
     return false;
 }
@@ -160,8 +169,10 @@ static bool exchange(struct connection *connection, const struct rpc_call *call,
     char *record = NULL;
     void *discarded = NULL;
     size_t size;
-    connection->xid = (connection->xid + 2) | 1;
-    connection->may_have_executed = send_call(connection, connection->xid, call, arguments);
+    if (connection->suspended_poll_end == 0) {
+        connection->xid = (connection->xid + 2) | 1;
+        connection->may_have_executed = send_call(connection, connection->xid, call, arguments);
+    }
     bool has_reply = connection->may_have_executed && receive_reply(connection, &record, &size) &&
                      parse_reply(connection, call, record, size, reply ? reply : &discarded);
     free(record);
@@ -171,18 +182,14 @@ static bool exchange(struct connection *connection, const struct rpc_call *call,
 
 /* ------------------------------------------------------------------------------- opening */
 
-static bool_t xdr_universal_address(XDR *stream, char *text)
-{
-    return xdr_string(stream, &text, KV_NAME_MAX);
-}
-
 /* Ask the rpcbind at `peer` for the node's port, and put that into `peer`. Return 0 or an errno. */
 static int look_up_port(struct connection *connection, struct sockaddr_in6 *peer, int64_t deadline)
 {
     static const struct rpc_call call = {RPCBPROG, RPCBVERS, RPCBPROC_GETADDR, CODEC(xdr_rpcb),
-                                         CODEC(xdr_universal_address), 0, KV_NAME_MAX + 1};
+                                         CODEC(decode_name), 0, KV_NAME_MAX + 1};
     struct connection rpcbind = {.address = connection->address,
-                                 .limits = {.silence_timeout = deadline - now(), .deadline = deadline}};
+                                 .limits = {.silence_timeout = deadline - now(), .deadline = deadline,
+                                            .interruption = connection->limits.interruption}};
     RPCB query = {KV_PROGRAM, KV_V1, (char *) (peer->sin6_family == AF_INET6 ? "tcp6" : "tcp"),
                   (char *) "", (char *) ""};
     void *text = NULL;
@@ -212,7 +219,7 @@ static bool connect_to_host(struct connection *connection, struct address *addre
     connection->limits.deadline += connection->lookup_time;
     int64_t end = now() + connection->limits.connect_timeout;
     int error = count < 0 ? ENOMEM : -1;
-    for (ssize_t i = 0; i < count && error != 0 && error != ENOMEM; i++) {
+    for (ssize_t i = 0; i < count && error != 0 && error != ENOMEM && error != EINTR; i++) {
         int64_t deadline = i + 1 < count ? (now() + end) / 2 : end;
         address->peer = peers[i];
         error = address->port[0] ? 0 : look_up_port(connection, &peers[i], deadline);
@@ -308,12 +315,14 @@ static int close_after_failure(struct connection *connection)
 int connection_open(struct connection *connection, struct address *address)
 {
     connection->code = KV_OK;
+    if (connection->suspended_poll_end != 0)
+        return KV_OK;
     connection->may_have_executed = false;
     /* Parent and child would read each other's replies. And an idle socket becomes readable when the
        node closes it: noticing that before we send leaves no doubt about the call's outcome. */
     if (connection->address == address && connection->process == process_identity() &&
         connection->input_start == connection->input_end &&
-        wait_for(connection->fd, POLLIN, 0) == ETIMEDOUT)
+        wait_in_call(NULL, connection->fd, POLLIN, 0, false) == ETIMEDOUT)
         return KV_OK;
     socket_close(connection);
     connection->address = address;
@@ -330,5 +339,7 @@ int connection_open(struct connection *connection, struct address *address)
 int connection_call(struct connection *connection, const struct rpc_call *call, const void *arguments,
                     void **reply)
 {
-    return exchange(connection, call, arguments, reply) ? KV_OK : close_after_failure(connection);
+    if (exchange(connection, call, arguments, reply))
+        return KV_OK;
+    return connection->suspended_poll_end != 0 ? INTERRUPTED : close_after_failure(connection);
 }

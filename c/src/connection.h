@@ -6,8 +6,8 @@
 #include <netinet/in.h>
 #include <stdlib.h>
 
+#include "interruption.h"
 #include "kv.h"
-#include "system.h"
 
 #pragma GCC visibility push(default) /* only these functions are exported */
 #include "kv_store_call.h"
@@ -17,7 +17,7 @@
 
 /* Codes that stay inside the library. */
 enum {
-    INTERRUPTED = -100, /* a signal has ended a long poll */
+    INTERRUPTED = -100, /* a watch has ended early */
     TLS_FAILED          /* KV_DENIED, but only for this node */
 };
 enum { TEXT_BYTES = KV_TEXT_MAX + 512, LOGIN_MAX = 4096 };
@@ -50,8 +50,8 @@ struct limits {
     int64_t connect_timeout;
     int64_t silence_timeout; /* starts again whenever data flows, but only until the deadline */
     int64_t deadline;
-    int64_t poll_end;    /* until when the node may hold a long poll; 0 for other calls */
-    bool is_interrupted; /* a signal handler has run */
+    int64_t poll_end; /* until when the node may hold a long poll; 0 for other calls */
+    struct interruption *interruption; /* NULL unless the call is a watch */
 };
 
 struct connection {
@@ -66,7 +66,9 @@ struct connection {
     int undelivered;    /* the bytes of a large call that had not left this host at the last check */
     int late_reads;     /* after the deadline, when we no longer wait for data */
     uint32_t xid;
-    unsigned probe_count; /* without a reply so far */
+    unsigned probe_count;       /* without a reply so far */
+    int64_t probe_time;         /* when a long poll is due for its next probe, or 0 */
+    int64_t suspended_poll_end; /* of a long poll that is still at the node; otherwise 0 */
     struct opaque_auth credential;
     char credential_body[MAX_AUTH_BYTES], verifier_body[MAX_AUTH_BYTES];
     size_t input_start, input_end;
@@ -88,6 +90,9 @@ struct rpc_call {
 /*
  * These two return KV_OK, or a code that `problem` explains, and then leave the connection closed.
  * The first connects and logs in, unless the connection already leads to this address and still works.
+ *
+ * A long poll can also return INTERRUPTED, and is then suspended: the connection stays open, and its next
+ * call sends nothing, but goes on waiting for that poll's reply.
  */
 int connection_open(struct connection *connection, struct address *address);
 int connection_call(struct connection *connection, const struct rpc_call *call, const void *arguments,
@@ -113,6 +118,9 @@ bool tls_start(struct connection *connection, const char *host);
 int tls_transfer(struct connection *connection, short direction, void *bytes, int size);
 bool tls_has_input(const struct connection *connection);
 void tls_end(struct connection *connection);
+
+/* Decode a string of at most KV_NAME_MAX bytes into a zeroed array that has room for a NUL as well. */
+bool_t decode_name(XDR *stream, char *name);
 
 /* Decode the rest of a record of `size` bytes into one block. Return KV_OK, or the reason why not. */
 int decode_reply(XDR *stream, size_t size, const struct rpc_call *call, void **reply);

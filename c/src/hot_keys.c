@@ -83,7 +83,7 @@ static bool ask_for_segment(kv_store *store, struct address *node, struct lookup
 {
     int64_t timeout = MIN(store->timeout / 10, SECOND / 2);
     struct connection connection = {.security = &store->security,
-                                    .limits = {timeout, timeout, now() + timeout, 0, false}};
+                                    .limits = {timeout, timeout, now() + timeout, 0, NULL}};
     kv_status_reply *reply = NULL;
     bool has_reply = connection_open(&connection, node) == KV_OK &&
                      cluster_ask_status(store, &connection, &reply) == KV_OK;

@@ -182,9 +182,10 @@ static int poll_events(kv_store *store, kv_watch_args *arguments, struct item_li
     void *reply;
     store->deadline = 0;
     int code = store_call(store, KV_WATCH, arguments, &reply);
-    if (code == KV_FUTURE_REVISION || (code == KV_OK && cluster_id && cluster_id != store->cluster.id))
+    /* Whatever the code is, because the next call can no longer tell that the cluster is another. */
+    if (code == KV_FUTURE_REVISION || (cluster_id && store->cluster.id && cluster_id != store->cluster.id))
         code = store_fail(store, KV_COMPACTED, "the revision is unknown, as after a restore; list again");
-    if (code == KV_OK) {
+    if (code == KV_OK && !store->interruption.has_request) {
         const kv_watch_ok *ok = &RESULT(watch, reply)->ok;
         kv_watch_position old = arguments->position, next = arguments->position = ok->next;
         bool is_stuck = next.revision == old.revision && next.offset != 0 && next.offset <= old.offset;
@@ -218,19 +219,20 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
     const kv_watch_position *next = &arguments.position;
     struct item_list list = {0};
     int64_t end = now() + from_ms(wait_ms);
+    store->interruption.has_request = store->interruption.has_signal = false;
     do {
         int64_t wait = end - now();
         arguments.flags = wait <= 0 || next->offset != 0 ? KV_WATCH_NO_WAIT : 0;
         /* Even with that flag, `wait_ms` would limit the node's time to fetch past events. */
         arguments.wait_ms = arguments.flags ? 0 : MIN(wait, 3600 * SECOND) / MILLISECOND + 1;
-        if ((code = poll_events(store, &arguments, &list)) != KV_OK)
+        if ((code = poll_events(store, &arguments, &list)) != KV_OK || store->interruption.has_request)
             break;
         *revision = next->revision - 1;
         if (list.size > 0 && ((kv_store_item *) list.block)->revision < next->revision) {
             kv_store_require_revision(store, *revision);
             break;
         }
-    } while (next->offset != 0 || (now() < end && !store->connection.limits.is_interrupted));
+    } while (next->offset != 0 || (now() < end && !store->interruption.has_signal));
     *changes = finish_items(&list, code, *revision);
     return code;
 }
@@ -280,8 +282,8 @@ static int call_for_code(kv_store *store, unsigned procedure, const void *argume
 }
 
 /* Put a key under a new lease. Since that ends with its key, each put drops the lease of the last. */
-static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t *if_revision,
-                          uint64_t ttl_ms, uint64_t *revision)
+static int grant_and_put(kv_store *store, kv_put_op *operation, const uint64_t *if_revision,
+                         uint64_t ttl_ms, uint64_t *revision)
 {
     operation->lease = random_number() >> 3 | LEASE_OF_KEYS;
     kv_lease_grant_args grant = {.ttl_ms = ttl_ms, .lease = operation->lease};
@@ -289,7 +291,8 @@ static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t 
     store->may_have_happened = false; /* that is about the key */
     if (code != KV_OK && code != KV_LEASE_EXISTS) /* the id is random, so it was an earlier attempt's */
         return code;
-    if ((code = put(store, operation, if_revision, revision)) == KV_OK || store->may_have_happened)
+    code = put(store, operation, if_revision, revision);
+    if (code == KV_OK || code == KV_LEASE_UNKNOWN || store->may_have_happened)
         return code;
 
     char error[TEXT_BYTES]; /* The lease got no key, so it would stay for its whole TTL. */
@@ -298,6 +301,22 @@ static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t 
     call_for_code(store, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = grant.lease});
     store->may_have_happened = false;
     return store_fail(store, code, "%s", error);
+}
+
+/* The lease can expire before the put arrives. A second try helps after a failover, not on a slow link. */
+static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t *if_revision,
+                          uint64_t ttl_ms, uint64_t *revision)
+{
+    int64_t start = now();
+    int code = grant_and_put(store, operation, if_revision, ttl_ms, revision);
+    if (code == KV_LEASE_UNKNOWN && now() + (now() - start) < store->deadline) {
+        start = now();
+        code = grant_and_put(store, operation, if_revision, ttl_ms, revision);
+    }
+    if (code != KV_LEASE_UNKNOWN)
+        return code;
+    return store_fail(store, KV_UNAVAILABLE, "the put took %" PRId64 " ms, so its TTL ended before it "
+                      "arrived; use a longer ttl_ms than %" PRIu64, (now() - start) / MILLISECOND, ttl_ms);
 }
 
 static int begin_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t size,
@@ -382,8 +401,8 @@ int kv_store_register(kv_store *store, const void *key, size_t key_size, const v
         return code ? code : store_fail(store, KV_INVALID, "ttl_ms is 0; pass a time, such as 10000");
     kv_put_op operation = {OPAQUE(key, key_size), OPAQUE(value, value_size), *lease, 0};
     bool is_first = *lease == 0;
-    if (!is_first)
-        store->deadline = now() + MIN(store->timeout, from_ms(ttl_ms) / 2);
+    if (!is_first) /* keep trying for as long as the lease lasts, if the call is on time */
+        store->deadline = now() + MIN(store->timeout, from_ms(ttl_ms) / 3 * 2);
     /* The first call reads too, so that a missing right shows at once. */
     kv_item item = {0};
     void *reply;

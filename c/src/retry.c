@@ -27,17 +27,10 @@ struct request {
         KV_STORE_PROCEDURES(MEMBER)
     } arguments;
     bool is_write;
+    bool may_wait;       /* it is a watch without KV_WATCH_NO_WAIT, as the caller passed it */
     int64_t poll_end;    /* 0 unless it is a long poll */
     void *reply;         /* of the last attempt, or NULL */
     bool has_node_error; /* which says more than the failure to reach another node */
-};
-
-/* The attempts of a request so far. In each round, every node gets one. */
-struct plan {
-    int64_t round_time, pause, requested_pause;
-    bool has_tried_member;
-    uint8_t attempts[NODES_MAX]; /* in this round */
-    uint8_t failures[NODES_MAX]; /* lasting ones, in a row */
 };
 
 /* Return whether another node, or the same one later, may serve a call that failed with this code. */
@@ -70,17 +63,22 @@ static const kv_error *error_of(const struct request *request)
 
 /* ------------------------------------------------------------------------------- one attempt */
 
+static struct interruption *interruption_of(kv_store *store, const struct request *request)
+{
+    return request->procedure == KV_WATCH ? &store->interruption : NULL;
+}
+
 /* Leave time for another attempt, in case this node hangs. */
 static void set_limits(kv_store *store, struct request *request, const struct plan *plan)
 {
     const struct cluster *cluster = &store->cluster;
-    struct limits *limits = &store->connection.limits;
+    struct limits *limits = &store->connection->limits;
     int64_t time = now(), remaining = store->deadline - MAX(time, request->poll_end);
     int64_t share = MIN(remaining / 2, plan->round_time);
     const struct address *first = cluster->nodes; /* until it is looked up, it may stand for several */
     bool has_others = cluster->node_count > 1 || first->peer_count > 1 ||
                       (first->peer.sin6_family == AF_UNSPEC && !address_is_local(first));
-    if (!has_others && request->poll_end == 0)
+    if (!has_others && !request->may_wait)
         share = remaining / 4 * 3;
     if (request->is_write && request->arguments.header.session == 0) /* it will get no other */
         share = remaining;
@@ -88,17 +86,19 @@ static void set_limits(kv_store *store, struct request *request, const struct pl
     limits->connect_timeout = MIN(limits->silence_timeout, has_others ? plan->round_time / 3 : INT64_MAX);
     limits->deadline = store->deadline;
     limits->poll_end = 0;
+    limits->interruption = interruption_of(store, request);
 }
 
 static int send_request(kv_store *store, struct request *request)
 {
-    struct connection *connection = &store->connection;
+    struct connection *connection = store->connection;
     int code = connection_open(connection, &store->cluster.nodes[store->cluster.current]);
-    if (code != KV_OK || (code = cluster_refresh(store)) != KV_OK) {
+    if (connection->suspended_poll_end != 0) {
+        connection->limits.poll_end = connection->suspended_poll_end;
+    } else if (code != KV_OK || (code = cluster_refresh(store)) != KV_OK) {
         connection->may_have_executed = false;
         return code;
-    }
-    if (request->poll_end != 0) {
+    } else if (request->poll_end != 0) {
         int64_t wait = request->poll_end - now();
         request->arguments.watch.wait_ms = MAX(wait, 0) / MILLISECOND + 1;
         connection->limits.poll_end = request->poll_end;
@@ -110,16 +110,18 @@ static int send_request(kv_store *store, struct request *request)
 /* Call the current node once, and record what its outcome means for the caller. */
 static int attempt(kv_store *store, struct request *request)
 {
-    const struct connection *connection = &store->connection;
+    const struct connection *connection = store->connection;
     const char *node = store->cluster.nodes[store->cluster.current].text;
     free(request->reply);
     request->reply = NULL;
     int code = send_request(store, request);
     if (code != KV_OK) {
+        if (code == INTERRUPTED || (request->procedure == KV_WATCH && store->interruption.has_request))
+            return INTERRUPTED; /* whatever has failed then, it was not the node's fault */
         store->may_have_happened |= request->is_write && connection->may_have_executed;
         /* A member's address came from a node, and another program may listen there now. */
         if (store->cluster.current >= store->cluster.configured_count && code != KV_NO_MEMORY &&
-            code != INTERRUPTED && code != TLS_FAILED)
+            code != TLS_FAILED)
             code = KV_UNAVAILABLE;
         if (code != KV_UNAVAILABLE || !request->has_node_error)
             store_fail(store, code, "%s: %s", node, connection->problem);
@@ -181,63 +183,69 @@ static bool choose_next_node(struct cluster *cluster, struct plan *plan)
 static bool begin_round(kv_store *store, const struct request *request, struct plan *plan, int64_t end)
 {
     int64_t jitter = random_number() % 1000;
-    int64_t time = now() + MAX(plan->requested_pause / 1000 * (1000 + jitter),
-                               plan->pause / 1000 * (500 + jitter));
-    if (time >= end)
-        return false;
-    bool *is_interrupted = &store->connection.limits.is_interrupted;
-    while (!(*is_interrupted && request->poll_end) && wait_for(-1, 0, time) == EINTR)
-        *is_interrupted = true;
+    plan->round_start = now() + MAX(plan->requested_pause / 1000 * (1000 + jitter),
+                                    plan->pause / 1000 * (500 + jitter));
     plan->round_time = MIN(plan->round_time * 2, LONGEST_ROUND);
     plan->pause = MIN(plan->pause * 2, LONGEST_PAUSE);
     plan->requested_pause = plan->has_tried_member = 0;
     memset(plan->attempts, 0, sizeof plan->attempts);
-    return !(*is_interrupted && request->poll_end);
+    return plan->round_start < end &&
+           wait_in_call(interruption_of(store, request), -1, 0, plan->round_start, true) != EINTR;
+}
+
+static struct plan first_plan(const struct cluster *cluster)
+{
+    return (struct plan) {.round_time = MAX(FIRST_ROUND, 4 * cluster->latency), .pause = FIRST_PAUSE};
 }
 
 /* Send the same arguments to one node after the other, until one has a final reply. */
-static int call_nodes(kv_store *store, struct request *request)
+static int follow_plan(kv_store *store, struct request *request, struct plan *plan)
 {
     struct cluster *cluster = &store->cluster;
-    struct plan plan = {.round_time = MAX(FIRST_ROUND, 4 * cluster->latency), .pause = FIRST_PAUSE};
     if (now() >= store->deadline) /* an earlier step took all the time */
         return store_fail(store, KV_UNAVAILABLE, "timed out before the call was sent; raise the timeout");
     for (request->has_node_error = false;;) {
-        set_limits(store, request, &plan);
-        store->connection.lookup_time = 0;
+        set_limits(store, request, plan);
+        store->connection->lookup_time = 0;
         int64_t start = now();
         int code = attempt(store, request);
-        if (plan.pause == FIRST_PAUSE) /* only in the first round, or the call might never end */
-            store->deadline += store->connection.lookup_time;
+        if (plan->pause == FIRST_PAUSE) /* only in the first round, or the call might never end */
+            store->deadline += store->connection->lookup_time;
         /* With too little time for each attempt, a busy cluster would work only on retries. */
         if ((code == KV_OK || code == KV_NOT_FOUND) && request->poll_end == 0)
-            cluster->latency = MAX(now() - start - store->connection.lookup_time, cluster->latency / 2);
+            cluster->latency = MAX(now() - start - store->connection->lookup_time, cluster->latency / 2);
         if (!is_transient(code) && !is_node_failure(code))
             return code;
 
         size_t node = cluster->current;
-        plan.failures[node] = is_node_failure(code) ? MIN(plan.failures[node] + 1, KV_NODES_MAX) : 0;
-        plan.attempts[node]++;
-        plan.has_tried_member |= node >= cluster->configured_count && !request->reply && code != TLS_FAILED;
-        plan.requested_pause = MAX(plan.requested_pause, error_of(request)->retry_after_ms * MILLISECOND);
+        plan->failures[node] = is_node_failure(code) ? MIN(plan->failures[node] + 1, KV_NODES_MAX) : 0;
+        plan->attempts[node]++;
+        plan->has_tried_member |= node >= cluster->configured_count && !request->reply && code != TLS_FAILED;
+        plan->requested_pause = MAX(plan->requested_pause, error_of(request)->retry_after_ms * MILLISECOND);
         /* All writes go to the leader, so another node cannot help if that is busy. */
         bool must_stay = code == KV_BUSY && request->is_write;
         if (!must_stay) {
-            socket_close(&store->connection);
+            socket_close(store->connection);
             cluster->nodes[node].has_peer_failed = true;
             cluster->refresh_pause = MIN(cluster->refresh_pause, SECOND); /* a host may be gone for good */
         }
-        bool is_in_round = !must_stay && choose_next_node(cluster, &plan);
-        if (have_all_failed(cluster, &plan))
+        bool is_in_round = !must_stay && choose_next_node(cluster, plan);
+        if (have_all_failed(cluster, plan))
             return code == TLS_FAILED ? KV_DENIED : code;
         if (store->may_have_happened && request->arguments.header.session == 0)
             return KV_UNAVAILABLE; /* a retry could apply it twice */
         /* If a late retry timed out, the caller could no longer be sure that nothing was written. */
         bool is_rejected = request->is_write && !store->may_have_happened;
         int64_t end = store->deadline - (is_rejected ? MIN(store->timeout / 10, LONGEST_PAUSE) : 0);
-        if (is_in_round ? now() >= end : !begin_round(store, request, &plan, end))
+        if (is_in_round ? now() >= end : !begin_round(store, request, plan, end))
             return KV_UNAVAILABLE;
     }
+}
+
+static int call_nodes(kv_store *store, struct request *request)
+{
+    struct plan plan = first_plan(&store->cluster);
+    return follow_plan(store, request, &plan);
 }
 
 /* ------------------------------------------------------------------------------- sessions */
@@ -289,6 +297,78 @@ static int write_in_session(kv_store *store, struct request *request)
     }
 }
 
+/* ------------------------------------------------------------------------------- watches */
+
+/* Move a watch's position on with a poll that doesn't wait. Return false if that is all the call needs. */
+static bool catch_up(kv_store *store, struct request *request, struct plan *plan, int *code)
+{
+    struct request first = *request;
+    first.arguments.watch.flags |= KV_WATCH_NO_WAIT;
+    first.arguments.watch.wait_ms = first.poll_end = 0;
+    *code = follow_plan(store, &first, plan);
+    const kv_watch_reply *reply = request->reply = first.reply;
+    const kv_watch_ok *ok = *code == KV_OK ? &reply->result.kv_watch_result_u.ok : NULL;
+    if (ok == NULL || ok->events.events_len > 0 || store->interruption.has_signal)
+        return false;
+    request->arguments.watch.position = ok->next;
+    return true;
+}
+
+/* Run a watch that may wait until `wait_end`. If it ends early, keep it for the next call. */
+static int wait_for_events(kv_store *store, struct request *request, int64_t wait_end)
+{
+    struct interruption *interruption = &store->interruption;
+    kv_watch_args arguments = request->arguments.watch; /* attempts change the request's header */
+    struct plan plan = first_plan(&store->cluster);
+    bool is_resumed = resume_watch(store, &arguments, wait_end, &plan);
+    /* Watches that take turns drop each other's suspended polls, and so might never get a reply. They
+       begin with a poll that no signal suspends. */
+    bool must_catch_up = !is_resumed && request->poll_end && now() < store->suspension.catch_up_until;
+    int code = KV_OK;
+    if (now() < plan.round_start &&
+        wait_in_call(interruption, -1, 0, MIN(plan.round_start, wait_end), true) == EINTR)
+        code = INTERRUPTED;
+    else if (!must_catch_up || catch_up(store, request, &plan, &code))
+        code = follow_plan(store, request, &plan);
+    bool has_ended_early = code == KV_UNAVAILABLE && (interruption->has_signal || interruption->has_request);
+    arguments.position = request->arguments.watch.position;
+    if (code == INTERRUPTED || has_ended_early)
+        suspend_watch(store, &arguments, &plan);
+    return code;
+}
+
+static int reply_without_events(kv_store *store, struct request *request)
+{
+    free(request->reply);
+    kv_watch_reply *reply = request->reply = calloc(1, sizeof *reply);
+    if (reply == NULL)
+        return store_fail(store, KV_NO_MEMORY, "out of memory; free some, and retry");
+    reply->header.cluster_id = store->cluster.id;
+    reply->result.kv_watch_result_u.ok.next = request->arguments.watch.position;
+    return store_fail(store, KV_OK, "%s", "");
+}
+
+static int watch(kv_store *store, struct request *request)
+{
+    kv_watch_args *arguments = &request->arguments.watch;
+    interruption_prepare(&store->interruption);
+    if (interruption_take(&store->interruption))
+        return reply_without_events(store, request);
+    int64_t wait = arguments->wait_ms ? MIN(from_ms(arguments->wait_ms), LONGEST_POLL) : LONGEST_POLL;
+    int64_t wait_end = now() + wait;
+    request->may_wait = !(arguments->flags & KV_WATCH_NO_WAIT);
+    /* Without a position, a retry would skip the changes that were made during the first attempt. */
+    if (arguments->position.revision == 0)
+        arguments->flags |= KV_WATCH_NO_WAIT;
+    if (!(arguments->flags & KV_WATCH_NO_WAIT)) {
+        request->poll_end = wait_end;
+        store->deadline += wait;
+    }
+    int code = request->may_wait ? wait_for_events(store, request, wait_end) : call_nodes(store, request);
+    bool is_interrupted = code == INTERRUPTED || (code == KV_UNAVAILABLE && store->interruption.has_request);
+    return is_interrupted ? reply_without_events(store, request) : code;
+}
+
 /* ------------------------------------------------------------------------------- any procedure */
 
 static bool has_write(const kv_operation *operations, u_int count)
@@ -307,29 +387,6 @@ static bool is_write(unsigned procedure, const kv_txn_op *txn)
                has_write(txn->failure.failure_val, txn->failure.failure_len);
     return procedure == KV_PUT || procedure == KV_DELETE || procedure == KV_COMPACT ||
            procedure == KV_LEASE_GRANT || procedure == KV_LEASE_REVOKE;
-}
-
-static int watch(kv_store *store, struct request *request)
-{
-    kv_watch_args *arguments = &request->arguments.watch;
-    /* Without a position, a retry would skip the changes that were made during the first attempt. */
-    if (arguments->position.revision == 0)
-        arguments->flags |= KV_WATCH_NO_WAIT;
-    if (!(arguments->flags & KV_WATCH_NO_WAIT)) {
-        int64_t wait = arguments->wait_ms ? MIN(from_ms(arguments->wait_ms), LONGEST_POLL) : LONGEST_POLL;
-        request->poll_end = now() + wait;
-        store->deadline += wait;
-    }
-    int code = call_nodes(store, request);
-    if (code != INTERRUPTED)
-        return code;
-    kv_watch_reply *reply = calloc(1, sizeof *reply);
-    if (reply == NULL)
-        return store_fail(store, KV_NO_MEMORY, "out of memory; free some, and retry");
-    reply->header.cluster_id = store->cluster.id;
-    reply->result.kv_watch_result_u.ok.next = arguments->position;
-    request->reply = reply;
-    return store_fail(store, KV_OK, "%s", "");
 }
 
 int store_call(kv_store *store, unsigned procedure, const void *arguments, void **reply)
@@ -373,5 +430,8 @@ int kv_store_call(kv_store *store, unsigned procedure, const void *arguments, vo
     if (code == KV_OK && !is_for_store(store, arguments))
         code = store_fail(store, KV_INVALID, "the header names another cluster or namespace; set those "
                           "as options of kv_store_open");
-    return code == KV_OK ? store_call(store, procedure, arguments, reply) : code;
+    if (code != KV_OK)
+        return code;
+    store->interruption.has_request = store->interruption.has_signal = false;
+    return store_call(store, procedure, arguments, reply);
 }

@@ -4,7 +4,6 @@
  */
 
 #include <errno.h>
-#include <fcntl.h>
 #include <linux/sockios.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -17,14 +16,6 @@
 #define SEND_CHECK_INTERVAL (10 * MILLISECOND) /* so that we know when a large call has left */
 #define LATE_READS_MAX 4096 /* enough for a reply that arrived while this process was stopped */
 
-static int wait_through_signals(struct connection *connection, int fd, short events, int64_t deadline)
-{
-    int error;
-    while ((error = wait_for(fd, events, deadline)) == EINTR)
-        connection->limits.is_interrupted = true;
-    return error;
-}
-
 static ino_t socket_inode(int fd)
 {
     struct stat file;
@@ -35,16 +26,12 @@ int socket_open(struct connection *connection, const void *peer, socklen_t size,
 {
     sa_family_t family;
     memcpy(&family, peer, sizeof family);
-    int fd = socket(family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd >= 0 && fd <= STDERR_FILENO) { /* or what the program prints would go to the node as calls */
-        int standard_fd = fd;
-        fd = fcntl(standard_fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
-        close(standard_fd);
-    }
+    int fd = avoid_standard_streams(socket(family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0));
     if (fd < 0)
         return errno;
     int error = connect(fd, (const struct sockaddr *) peer, size) == 0 ? 0 : errno;
-    if (error == EINPROGRESS && (error = wait_through_signals(connection, fd, POLLOUT, deadline)) == 0 &&
+    if (error == EINPROGRESS &&
+        (error = wait_in_call(connection->limits.interruption, fd, POLLOUT, deadline, false)) == 0 &&
         getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &(socklen_t) {sizeof error}) != 0)
         error = errno;
     if (error != 0) {
@@ -65,7 +52,7 @@ void socket_close(struct connection *connection)
     /* A daemon closes the descriptors that it inherits, so this number may belong to another file. */
     if (connection->process != 0 && socket_inode(connection->fd) == connection->inode)
         close(connection->fd);
-    connection->process = 0;
+    connection->process = connection->suspended_poll_end = 0;
     connection->address = NULL;
 }
 
@@ -83,12 +70,13 @@ int socket_transfer(struct connection *connection, short direction, void *bytes,
     int fd = connection->fd, error = direction == POLLIN ? EAGAIN : 0;
     for (;;) {
         int64_t check_time = connection->undelivered > 0 ? now() + SEND_CHECK_INTERVAL : INT64_MAX;
-        if (error == EAGAIN || error == EINTR)
-            error = wait_through_signals(connection, fd, direction, MIN(connection->stall_time, check_time));
+        int64_t wait_end = MIN(connection->stall_time, check_time);
+        if (error == EAGAIN)
+            error = wait_in_call(limits->interruption, fd, direction, wait_end, false);
         ssize_t count = -1;
         if (error == 0) {
             count = direction == POLLIN ? recv(fd, bytes, size, 0) : send(fd, bytes, size, MSG_NOSIGNAL);
-            error = count > 0 ? 0 : count == 0 ? ECONNRESET : errno;
+            error = count > 0 ? 0 : count == 0 ? ECONNRESET : errno == EINTR ? EAGAIN : errno;
         }
         int64_t time = now();
         bool is_late = direction == POLLIN && time > limits->deadline;
@@ -103,7 +91,7 @@ int socket_transfer(struct connection *connection, short direction, void *bytes,
         } else if (error == ETIMEDOUT && time >= check_time && time < connection->stall_time) {
             error = EAGAIN;
         }
-        if (error != EAGAIN && error != EINTR) {
+        if (error != EAGAIN) {
             connection_fail(connection, KV_UNAVAILABLE, "no reply: %s", strerror(error));
             return -1;
         }

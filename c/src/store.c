@@ -27,7 +27,7 @@ int store_begin(kv_store *store, bool has_pointers)
 {
     if (store == NULL)
         return KV_INVALID;
-    store->may_have_happened = store->connection.limits.is_interrupted = false;
+    store->may_have_happened = false;
     store->error[0] = '\0';
     store->deadline = 0; /* set by the first call to a node, which a hot key doesn't need */
     return has_pointers ? KV_OK : store_fail(store, KV_INVALID, "an argument is NULL; pass a pointer");
@@ -41,6 +41,12 @@ const char *kv_store_error(const kv_store *store)
 bool kv_store_may_have_happened(const kv_store *store)
 {
     return store != NULL && store->may_have_happened;
+}
+
+void kv_store_interrupt(kv_store *store)
+{
+    if (store != NULL)
+        interruption_request(&store->interruption);
 }
 
 /* ------------------------------------------------------------------------------- variables */
@@ -193,7 +199,9 @@ static int configure(kv_store *store, const char *servers, const kv_store_option
     store->max_age_ms = MIN(options.max_age_ms, UINT32_MAX);
     store->cluster.id = options.cluster_id;
     store->cluster.is_confirmed = options.cluster_id != 0;
-    store->connection.security = &store->security;
+    store->connection = &store->connections[0];
+    store->spare_connection = &store->connections[1];
+    store->connection->security = store->spare_connection->security = &store->security;
     store->miss_reason = "nothing was read yet";
     return store->max_age_ms && !(store->hot_keys = hot_keys_open(store)) ? KV_NO_MEMORY : KV_OK;
 }
@@ -214,7 +222,10 @@ void kv_store_close(kv_store *store)
 {
     if (store == NULL)
         return;
-    socket_close(&store->connection);
+    socket_close(&store->connections[0]);
+    socket_close(&store->connections[1]);
+    interruption_close(&store->interruption);
+    free(store->suspension.arguments);
     tls_unload(&store->security);
     hot_keys_close(store->hot_keys);
     explicit_bzero(store->security.password, strlen(store->security.password));

@@ -1,6 +1,7 @@
 /*
  * The inside of a kv_store. From the top down: keys.c has the operations, which read hot_keys.c or go
- * through retry.c to the nodes that cluster.c knows. store.c opens and closes it all.
+ * through retry.c to the nodes that cluster.c knows. suspension.c keeps a watch that has ended early.
+ * store.c opens and closes it all.
  */
 #ifndef STORE_H
 #define STORE_H
@@ -22,6 +23,25 @@ struct cluster {
     struct address nodes[NODES_MAX]; /* the configured ones, then members; a free entry has no host */
 };
 
+/* The attempts of a call so far. In each round, every node gets one. */
+struct plan {
+    int64_t round_time, pause, requested_pause;
+    int64_t round_start; /* when the pause before this round ends */
+    bool has_tried_member;
+    uint8_t attempts[NODES_MAX]; /* in this round */
+    uint8_t failures[NODES_MAX]; /* lasting ones, in a row */
+};
+
+/* A watch that has ended early. If its poll is still at a node, the spare connection has it. */
+struct suspension {
+    bool is_active;
+    char *arguments; /* encoded; NULL without memory */
+    size_t size;
+    uint64_t process;
+    struct plan plan;
+    int64_t catch_up_until; /* a while after a poll was dropped, because the next watch was another */
+};
+
 struct kv_store {
     int64_t timeout;
     unsigned max_age_ms;
@@ -38,7 +58,11 @@ struct kv_store {
     const char *miss_reason;
     char error[TEXT_BYTES];
 
-    struct connection connection;
+    struct interruption interruption;
+    struct suspension suspension;
+
+    /* Calls use the first. The two change places, so that a suspended poll is in nobody's way. */
+    struct connection *connection, *spare_connection, connections[2];
     struct cluster cluster;
     struct security security;
 };
@@ -49,6 +73,11 @@ int store_fail(kv_store *store, int code, const char *format, ...) __attribute__
 
 /* Call a procedure with retries until `store->deadline`. The reply is as in kv_store_call.h. */
 int store_call(kv_store *store, unsigned procedure, const void *arguments, void **reply);
+
+void suspend_watch(kv_store *store, const kv_watch_args *arguments, const struct plan *plan);
+
+/* Restore the suspended watch and its plan, if it's the same and ends in time. Otherwise, drop it. */
+bool resume_watch(kv_store *store, const kv_watch_args *arguments, int64_t poll_end, struct plan *plan);
 
 /* Call the node of an open connection once, with the store's part of the header. */
 int cluster_call(kv_store *store, struct connection *connection, const struct rpc_call *call,

@@ -1,17 +1,26 @@
 #include "system.h"
 
 #include <errno.h>
-#include <poll.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <sys/random.h>
 #include <unistd.h>
 
-int wait_for(int fd, short events, int64_t deadline)
+int wait_for(struct pollfd *entries, nfds_t count, int64_t deadline)
 {
     int64_t time = now(), rest = MAX(deadline - time, 0);
     struct timespec timeout = {rest / SECOND, rest % SECOND};
-    int count = ppoll(&(struct pollfd) {fd, events, 0}, 1, &timeout, NULL);
-    return count > 0 ? 0 : count == 0 ? ETIMEDOUT : errno;
+    int ready_count = ppoll(entries, count, &timeout, NULL);
+    return ready_count > 0 ? 0 : ready_count == 0 ? ETIMEDOUT : errno;
+}
+
+int avoid_standard_streams(int fd)
+{
+    if (fd < 0 || fd > STDERR_FILENO)
+        return fd;
+    int moved_fd = fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    close(fd);
+    return moved_fd;
 }
 
 uint64_t random_number(void)

@@ -2,6 +2,7 @@
 #ifndef SYSTEM_H
 #define SYSTEM_H
 
+#include <poll.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <sys/param.h> /* MIN and MAX */
@@ -24,8 +25,11 @@ static inline int64_t from_ms(uint64_t duration_ms)
     return (int64_t) MIN(duration_ms, UINT64_C(1000000000000)) * MILLISECOND;
 }
 
-/* Wait for an event, or only for the time if `fd` is -1. Return 0, ETIMEDOUT, EINTR or another errno. */
-int wait_for(int fd, short events, int64_t deadline);
+/* Wait for an event of any entry. Return 0, ETIMEDOUT, EINTR or another errno. */
+int wait_for(struct pollfd *entries, nfds_t count, int64_t deadline);
+
+/* Return a new descriptor, moved if the program might print to its number. An error passes through. */
+int avoid_standard_streams(int fd);
 
 uint64_t random_number(void);
 

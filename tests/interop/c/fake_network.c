@@ -179,7 +179,7 @@ ssize_t __wrap_recv(int fd, void *buffer, size_t size, int flags)
 
 int __wrap_ppoll(struct pollfd *entry, nfds_t count, const struct timespec *timeout, const void *mask)
 {
-    assert(count == 1 && mask == NULL);
+    assert(count <= 2 && mask == NULL); /* a watch also waits for kv_store_interrupt */
     int64_t end = fake_time + timeout->tv_sec * 1000 * MILLISECONDS + timeout->tv_nsec;
     struct peer *peer = entry->fd < 0 ? &(struct peer) {0} : &peers[entry->fd];
     if (peer->action == SIGNAL && end > fake_time) {
@@ -190,6 +190,7 @@ int __wrap_ppoll(struct pollfd *entry, nfds_t count, const struct timespec *time
     bool has_input = peer->start < peer->end || peer->action == CLOSE || peer->action == REFUSE;
     bool is_ready = has_input && peer->ready_time <= end;
     fake_time = is_ready ? MAX(fake_time, peer->ready_time) : end;
+    entry->revents = is_ready ? entry->events : 0;
     return is_ready;
 }
 
