@@ -189,9 +189,10 @@ static int poll_events(kv_store *store, kv_watch_args *arguments, struct item_li
         const kv_watch_ok *ok = &RESULT(watch, reply)->ok;
         kv_watch_position old = arguments->position, next = arguments->position = ok->next;
         bool is_stuck = next.revision == old.revision && next.offset != 0 && next.offset <= old.offset;
+        bool lacks_position = next.revision == 0 && !store->interruption.has_signal;
         if (is_stuck && ok->events.events_len == 0)
             code = store_fail(store, KV_UNAVAILABLE, "timed out within a large transaction; try again");
-        else if (is_stuck || next.revision < MAX(old.revision, 1))
+        else if (is_stuck || lacks_position || next.revision < old.revision)
             code = fail_without_progress(store);
         const kv_event *event = ok->events.events_val;
         for (u_int i = 0; code == KV_OK && i < ok->events.events_len; i++, event++)
@@ -225,7 +226,8 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
         arguments.flags = wait <= 0 || next->offset != 0 ? KV_WATCH_NO_WAIT : 0;
         /* Even with that flag, `wait_ms` would limit the node's time to fetch past events. */
         arguments.wait_ms = arguments.flags ? 0 : MIN(wait, 3600 * SECOND) / MILLISECOND + 1;
-        if ((code = poll_events(store, &arguments, &list)) != KV_OK || store->interruption.has_request)
+        code = poll_events(store, &arguments, &list);
+        if (code != KV_OK || store->interruption.has_request || next->revision == 0)
             break;
         *revision = next->revision - 1;
         if (list.size > 0 && ((kv_store_item *) list.block)->revision < next->revision) {

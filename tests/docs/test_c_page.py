@@ -23,6 +23,9 @@ PAGE = page("c-clients")
 RECIPES = dict(re.findall(r"(?ms)^`(\w+)\.c` .*?^```c\n(.*?)^```", section(PAGE, "## Recipes")))
 (BUILD_LINE,) = blocks(PAGE, "sh")
 REGISTERED, GONE = "services/web/host-a: 10.0.0.7:80", "services/web/host-a: gone"
+WAIT_FOR_DAEMON = (
+    "until kvctl get services/web-1 && echo size | nc -u -w1 127.0.0.1 7000 | grep 10; do :; done"
+)
 
 
 class Reader:
@@ -88,6 +91,8 @@ def test_recipes_are_short_and_cause_no_warnings(reader: Reader) -> None:
 
 @pytest.mark.needs("hot keys")
 def test_commands_print_what_page_shows(reader: Reader) -> None:
+    if not (shutil.which("cmake") and shutil.which("nc")):
+        pytest.skip("needs cmake and nc")
     with PrivateHost(rpcbind=False) as host:
         shell = host.inside("env", f"--chdir={reader.directory}", "bash")
         with Terminal(shell, reader.environment) as terminal:
@@ -95,8 +100,10 @@ def test_commands_print_what_page_shows(reader: Reader) -> None:
                 code, output = terminal.type(step.command)
                 output = [re.sub(r"^[5-9]\d{3} of", "9998 of", line) for line in output]
                 assert code == 0, (step.command, output)
-                if not step.command.startswith(("kvctl", "eval")):
+                if step.expected_output or not step.command.startswith(("kvctl", "eval")):
                     assert output == step.expected_output, step.command
+                if step.command.endswith("&"):  # a reader types more slowly than the daemon starts
+                    assert terminal.type(WAIT_FOR_DAEMON)[0] == 0
 
 
 def test_concurrent_counters_lose_nothing(reader: Reader, node: Kvd) -> None:
@@ -135,6 +142,13 @@ def test_watcher_sees_services_come_and_go(
     service.terminate()
     assert service.wait(60) == 0
     assert run(*kvctl, "get", "services/web/host-a").stdout == "successor\n"
+
+
+def test_lines_for_cmake_are_those_of_the_daemon() -> None:
+    (lines,) = blocks(PAGE, "cmake")
+    daemon = (PROJECT / "examples/c/daemon/CMakeLists.txt").read_text()
+    for line in lines.splitlines():
+        assert line.replace("(app ", "(daemon ").removesuffix(")") in daemon
 
 
 def test_static_linking(reader: Reader, node: Kvd) -> None:

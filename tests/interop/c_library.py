@@ -16,6 +16,7 @@ from tests.interop.c_programs import HEADERS, PROJECT, SOURCES, STRICT_WARNINGS,
 
 LIBRARY = PROJECT / "c"
 SANITIZERS = ("-fsanitize=address,undefined", "-fno-sanitize-recover=all")
+THREAD_SANITIZER = ("-fsanitize=thread",)
 GUARDED_MMAP = (SOURCES / "guarded_mmap.c", "-Wl,--wrap=mmap,--wrap=munmap")
 
 
@@ -65,7 +66,7 @@ def build_library(tmp_path_factory: pytest.TempPathFactory) -> CLibrary:
     """Return the library, which all workers of a run share. Skip the test without C tools."""
 
     def choose_flags(directory: Path) -> tuple[str, ...]:
-        return SANITIZERS if _has_sanitizers(directory) else ()
+        return SANITIZERS if _has_sanitizers(directory, SANITIZERS) else ()
 
     return _build_once(tmp_path_factory, "gcc", choose_flags)
 
@@ -81,6 +82,17 @@ def build_library_for_fuzzers(tmp_path_factory: pytest.TempPathFactory) -> CLibr
     return _build_once(tmp_path_factory, clang, lambda _: flags)
 
 
+def build_library_for_threads(tmp_path_factory: pytest.TempPathFactory) -> CLibrary:
+    """Return a build with ThreadSanitizer. Skip the test without that."""
+
+    def choose_flags(directory: Path) -> tuple[str, ...]:
+        if not _has_sanitizers(directory, THREAD_SANITIZER, "setarch", "-R"):
+            pytest.skip("needs ThreadSanitizer")
+        return THREAD_SANITIZER
+
+    return _build_once(tmp_path_factory, "gcc", choose_flags, name="threads")
+
+
 def require_clang() -> str:
     """Return the command for clang, or skip the test."""
     for command in ("clang-15", "clang"):  # .ci/install_tools installs the first
@@ -93,10 +105,12 @@ def _build_once(
     tmp_path_factory: pytest.TempPathFactory,
     compiler: str,
     choose_flags: Callable[[Path], tuple[str, ...]],
+    name: str = "",
 ) -> CLibrary:
     require_tools()
     base = tmp_path_factory.getbasetemp()
-    directory = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / f"c-{compiler}"
+    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
+    directory = shared / f"c-{name or compiler}"
     directory.mkdir(exist_ok=True)
     with (directory / "flags.txt").open("a+") as record:
         fcntl.flock(record, fcntl.LOCK_EX)
@@ -112,14 +126,14 @@ def _build_once(
     return CLibrary(directory, flags, compiler)
 
 
-def _has_sanitizers(directory: Path) -> bool:
+def _has_sanitizers(directory: Path, flags: tuple[str, ...], *runner: str) -> bool:
     """Return whether they work here. They don't under QEMU, in which we test ARM64."""
     probe = directory / "probe"
-    build = ["gcc", "-no-pie", *SANITIZERS, "-xc", "-", "-o", str(probe)]
+    build = ["gcc", "-no-pie", *flags, "-xc", "-", "-o", str(probe)]
     return all(
         subprocess.run(
             words, input=b"int main(void) {}", capture_output=True, check=False
         ).returncode
         == 0
-        for words in (build, [str(probe)])
+        for words in (build, [*runner, str(probe)])
     )

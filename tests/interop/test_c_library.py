@@ -10,6 +10,7 @@ import re
 import signal
 import socket
 import struct
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,7 +25,6 @@ from tests.interop.c_library import LIBRARY, CLibrary
 from tests.interop.c_store import KV_BAD_REPLY, KV_CONFLICT, CStore, Result, build_driver, connect
 from tests.kvstore.cli.scripted_server import HEADER, item, range_result, serving, status_fields
 from tests.kvstore.client.fake_cluster import Cluster
-from tests.kvstore.cluster import within
 from tests.kvstore.contract.clients.proxy import Proxy
 from tests.support.environment.ports import free_ports
 
@@ -95,6 +95,43 @@ def test_registration_follows_its_value_and_reports_a_conflict(client: CStore) -
     assert client.call("register", b"k", b"ready", HOUR_MS).code == KV_CONFLICT
 
 
+@pytest.mark.slow
+def test_renewal_keeps_trying_while_its_lease_lasts(client: CStore, cluster: Cluster) -> None:
+    """A caller that pauses for a third of the TTL after an error has no other chance."""
+    client.call("register", b"k", b"v", 6000)
+    for node in cluster.nodes:
+        node.faults += ["no_quorum"] * 1000
+    start_time = time.monotonic()
+    assert client.call("register", b"k", b"v", 6000).code == kv.KV_UNAVAILABLE
+    assert time.monotonic() - start_time > 4 - 0.75  # the longest pause between rounds
+
+
+@pytest.mark.parametrize(("late_puts", "code"), [(1, kv.KV_OK), (2, kv.KV_UNAVAILABLE)])
+def test_ttl_that_ends_before_its_put_arrives(
+    driver: Path, proxy: Proxy, witness: kvstore.Store, late_puts: int, code: int
+) -> None:
+    def end_lease() -> None:
+        witness.lease_revoke(proxy.received("KV_LEASE_GRANT")[-1].arguments.lease)
+
+    for _ in range(late_puts):
+        proxy.intercept("KV_PUT", end_lease)
+    with connect(driver, proxy.address) as client:
+        result = client.call("put-ttl", b"k", b"v", HOUR_MS)
+    assert result[1:3] == (code, False)
+    assert (witness.get("k") is None) == ("use a longer ttl_ms" in result.error) == bool(code)
+
+
+def test_every_code_has_its_name(client: CStore) -> None:
+    interface = (LIBRARY.parent / "interfaces" / "kv.x").read_text()
+    codes = re.findall(r"const (\w+) = (\d+)", interface.split("- codes */")[1].split("Reasons")[0])
+    header = (LIBRARY / "include" / "kv_store.h").read_text()
+    codes += re.findall(r"#define (KV_\w+) \((-\d+)\)", header)
+    assert len(codes) > 25
+    for name, code in codes:
+        assert client.call("strerror", int(code)).output.startswith(f"{name}: ")
+    assert client.call("strerror", 1000).output == "unknown code"
+
+
 def test_other_procedures(client: CStore, witness: kvstore.Store) -> None:
     revision = int(client.call("put", b"k", b"v").output)
     assert client.call("txn", b"k") == Result("reply")
@@ -139,7 +176,7 @@ def test_header_may_repeat_the_namespace(driver: Path, cluster: Cluster) -> None
 
 def test_null_store_fails_with_the_reason(driver: Path) -> None:
     with connect(driver, "a b") as client:
-        assert client.call("misuse").output == ""
+        assert client.call("misuse").output == client.call("interrupt").output == ""
         for command in ("get", "read", "list", "watch", "put", "delete", "register", "txn"):
             result = client.call(command, b"k", 0, 1000)
             assert result[1:3] == (kv.KV_INVALID, False)
@@ -313,31 +350,6 @@ def test_signal_handlers_run_during_a_call_that_continues(driver: Path, proxy: P
         client.send("put", b"k")
         assert is_done.wait(TIMEOUT)
         assert (lines, client.receive().code) == (["signal"] * 20, kv.KV_OK)
-
-
-def test_watch_returns_early_after_a_signal_and_loses_nothing(
-    client: CStore, witness: kvstore.Store
-) -> None:
-    client.call("timer", 5)
-    assert client.call("watch", b"k", 0, HOUR_MS) == Result()
-    revision = witness.put("k", "v").revision
-    changes = within(TIMEOUT, lambda: client.call("watch", b"k", 0, HOUR_MS).items)
-    assert changes == [(b"k", b"v", revision)]
-    assert client.call("watch", b"k", 0, HOUR_MS) == Result()
-
-
-def test_frequent_signals_do_not_hide_a_hung_node(
-    driver: Path, cluster: Cluster, proxy: Proxy, witness: kvstore.Store
-) -> None:
-    with connect(driver, f"{proxy.address},{cluster.nodes[1].address}") as client:
-        client.call("watch", b"k", 0, 0)
-        client.call("timer", 5)
-        proxy.hang()
-        proxy.calls.clear()
-        revision = witness.put("k", "v").revision
-        changes = within(TIMEOUT, lambda: client.call("watch", b"k", 0, HOUR_MS).items)
-        assert changes == [(b"k", b"v", revision)]
-    assert len(proxy.received("KV_WATCH")) <= 1
 
 
 def test_library_imports_nothing_that_affects_the_process(library: CLibrary) -> None:

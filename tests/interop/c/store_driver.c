@@ -62,7 +62,37 @@ int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo
 
 static void on_signal(int number)
 {
-    assert(number == SIGALRM || write(STDOUT_FILENO, "signal\n", 7) == 7);
+    if (number == SIGUSR2)
+        kv_store_interrupt(store);
+    else
+        assert(number == SIGALRM || write(STDOUT_FILENO, "signal\n", 7) == 7);
+}
+
+static void *interrupt_on_signal(void *signals)
+{
+    assert(sigwait(signals, &(int) {0}) == 0);
+    kv_store_interrupt(store);
+    return NULL;
+}
+
+/* Let another thread take the next SIGUSR2. */
+static void start_interrupter(void)
+{
+    static sigset_t signals;
+    pthread_t thread;
+    sigaddset(&signals, SIGUSR2);
+    assert(pthread_sigmask(SIG_BLOCK, &signals, NULL) == 0);
+    assert(pthread_create(&thread, NULL, interrupt_on_signal, &signals) == 0 && pthread_detach(thread) == 0);
+}
+
+/* Let a child take the commands until "end-child", to which this process replies. */
+static void hand_over_to_child(void)
+{
+    int status;
+    if (fork() == 0)
+        printf("%d", getpid());
+    else
+        assert(wait(&status) > 0 && status == 0);
 }
 
 /* ------------------------------------------------------------------------------- keys */
@@ -268,6 +298,17 @@ static void prepare(const char *command, uint64_t number)
     } else if (IS("concurrent")) {
         puts_each = number;
         write_concurrently();
+    } else if (IS("strerror")) {
+        printf("%s", kv_store_strerror((int) number));
+    } else if (IS("interrupt")) {
+        kv_store_interrupt(store);
+    } else if (IS("start-interrupter")) {
+        start_interrupter();
+    } else if (IS("fork")) {
+        hand_over_to_child();
+    } else if (IS("end-child")) {
+        kv_store_close(store);
+        _exit(0);
     } else if (IS("fix-pid")) {
         fixed_pid = getpid();
     } else if (IS("timer")) {
@@ -341,6 +382,7 @@ int main(int argc, char **argv)
     store = kv_store_open(servers, &options);
     open_errno = errno;
     sigaction(SIGUSR1, &(struct sigaction) {.sa_handler = on_signal}, NULL); /* without SA_RESTART */
+    sigaction(SIGUSR2, &(struct sigaction) {.sa_handler = on_signal, .sa_flags = SA_RESTART}, NULL);
     sigaction(SIGALRM, &(struct sigaction) {.sa_handler = on_signal, .sa_flags = SA_RESTART}, NULL);
     char *line = NULL;
     for (size_t capacity = 0; getline(&line, &capacity, stdin) > 0; fflush(stdout)) {
