@@ -17,8 +17,8 @@ import kvstore
 from tests.docs.pages import TIMEOUT
 from tests.interop.c_library import CLibrary
 from tests.interop.c_programs import PROJECT
-from tests.kvstore.cluster import Kvd, kvctl, within
-from tests.kvstore.contract.clients.engines import RealEngine, killed_at_end
+from tests.kvstore.cluster import Kvd, within
+from tests.kvstore.contract.clients.engines import RealEngine, restored
 from tests.kvstore.contract.clients.proxy import Proxy
 from tests.support.environment.ports import free_ports
 
@@ -131,9 +131,7 @@ def test_daemon_forgets_settings_that_a_restore_has_removed(program: Path, tmp_p
         node.ctl("put", "config/size", "10")
         assert daemon.answers_soon("size", "10")
         node.stop()
-        options = f"--dir={tmp_path}/new", f"--members=1@{node.server}"
-        assert kvctl("snapshot", "restore", str(tmp_path / "backup"), *options).returncode == 0
-        with killed_at_end(Kvd(tmp_path / "new" / "node-1", "--id=1", port=node.port)):
+        with restored(node, tmp_path / "backup"):
             assert daemon.answers_soon("size", "error: not set")
             assert daemon.ask("colour") == "red"
             with kvstore.connect(node.server, timeout=TIMEOUT) as store:

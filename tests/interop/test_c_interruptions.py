@@ -18,7 +18,8 @@ from tests.docs.pages import TIMEOUT
 from tests.interop.c_library import CLibrary
 from tests.interop.c_store import CStore, Result, build_driver, connect
 from tests.kvstore.client.fake_cluster import Cluster
-from tests.kvstore.cluster import within
+from tests.kvstore.cluster import Kvd, within
+from tests.kvstore.contract.clients.engines import restored
 from tests.kvstore.contract.clients.proxy import Call, Proxy
 from tests.support.environment.ports import free_ports
 
@@ -181,17 +182,16 @@ def test_signal_ends_a_watch_in_an_outage(
         assert len(proxy.received("KV_WATCH")) <= 8 + 4 * (time.monotonic() - start_time)
 
 
-def test_restore_is_reported_despite_signals(
-    client: CStore, cluster: Cluster, witness: kvstore.Store
-) -> None:
-    backup = cluster.save_backup()
-    assert put(witness) == next_changes(client)
-    client.call("timer", 2)
-    assert watch(client) == Result()
-    cluster.restore_backup(backup)
-    client.call("put", b"other")  # so the store knows the new cluster before its watch does
-    client.call("put", b"k")
-    assert within(TIMEOUT, lambda: watch(client).code) == kv.KV_COMPACTED
+@pytest.mark.slow
+def test_restore_is_reported_despite_signals(driver: Path, tmp_path: Path) -> None:
+    with Kvd(tmp_path / "old") as node, connect(driver, node.server) as client:
+        node.ctl("snapshot", "save", str(tmp_path / "backup"))
+        client.call("watch-after", int(client.call("put", b"k").output))
+        client.call("timer", 2)
+        assert watch(client) == Result()
+        node.stop()
+        with restored(node, tmp_path / "backup"):
+            assert within(TIMEOUT, lambda: watch(client).code == kv.KV_COMPACTED)
 
 
 # ---------------------------------------------------------------------- kv_store_interrupt

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from tests.kvstore.client import fake_cluster
-from tests.kvstore.cluster import Cluster, Kvd
+from tests.kvstore.cluster import Cluster, Kvd, kvctl
 from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd, EtcdNodes
 
 Resource = TypeVar("Resource")
@@ -85,3 +85,12 @@ def killed_at_end(node: Kvd) -> Iterator[Kvd]:
     with node.launched():
         node.wait_until_ready()
         yield node
+
+
+def restored(node: Kvd, snapshot: Path) -> AbstractContextManager[Kvd]:
+    """Run a node with a snapshot's data, at the address of a lone node that has stopped."""
+    directory = snapshot.with_name("restored")
+    options = f"--dir={directory}", f"--members=1@{node.server}"
+    result = kvctl("snapshot", "restore", str(snapshot), *options)
+    assert result.returncode == 0, result
+    return killed_at_end(Kvd(directory / "node-1", "--id=1", port=node.port))
