@@ -117,7 +117,7 @@ def test_unknown_option_is_named(capsys: pytest.CaptureFixture[str]) -> None:
         (main, "compile -N calc.x", "omit it, as procedures can always have several arguments"),
         (main, "compile -n tcp calc.x", "omit it, as your server's own code chooses transports"),
         (main, "compile -M calc.x", "omit it, as only C code needs it"),
-        (main, "compile -Ss calc.x", "omit it, as one module has"),
+        (main, "compile -m calc.x", "omit it, as one module has"),
         (main, "compile --bogus calc.x", "see rpcgen-py compile --help"),
         (main, "ping -z localhost", "see rpcgen-py ping --help"),
     ],
