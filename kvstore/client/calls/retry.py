@@ -32,6 +32,7 @@ from kvstore.errors import (
     ProtocolError,
     SizeLimitError,
     StaleNodeError,
+    TlsHandshakeError,
     UnavailableError,
     UnknownResultError,
     WrongClusterError,
@@ -58,8 +59,11 @@ TRANSIENT: Final = (NodeBusyError, *RETRY_ELSEWHERE)
 NO_REPLY: Final = (DeadlineExceededError, UnknownResultError, NodeUnreachableError)
 """Errors that the client raises when no reply arrives."""
 
-NODE_FAILURES: Final = (NodeFailedError, ProtocolError, WrongClusterError)
-"""Permanent errors of one node. Other nodes are tried, but not this one again."""
+NODE_FAILURES: Final = (NodeFailedError, ProtocolError, TlsHandshakeError, WrongClusterError)
+"""Permanent errors of one node. Other nodes are tried, and the call ends once all have failed.
+
+Each node has its own certificate and its own authorities, so a failed handshake says nothing about
+the others. Accounts and rights belong to the cluster, so a denial is final."""
 
 FINAL_RESULTS: Final = (
     CompactedError,
@@ -160,7 +164,7 @@ class RetryPlan:
         self._hops = 1 if may_have_several and nodes.members.uses_tcp else 0
         self._tried_addresses: set[str] = set()
         self._failed_addresses: set[str] = set()
-        self._consecutive_failures = 0
+        self._consecutive_failures: dict[str, int] = {}
         self._named_leader: str | None = None
         """The leader's address as reported by a node, to try after the configured addresses."""
         self._has_tried_member = False
@@ -229,10 +233,11 @@ class RetryPlan:
         if not self._is_write or error.code == kv.KV_SESSION_UNKNOWN:
             error.may_have_executed = False  # this attempt did nothing; an earlier one may have
         nodes = self._nodes
+        has_failed = isinstance(error, NODE_FAILURES)  # a member's failure counts too
         # An error has a `code` only if a node sent it.
         if self._address not in nodes.addresses and error.code is None:
             error = _as_no_reply(error)
-        self._avoid_failed_node(error, now)
+        self._avoid_failed_node(error, now, has_failed=has_failed)
         had_unknown_result, has_unknown_result = self._may_have_executed, error.may_have_executed
         self._may_have_executed = had_unknown_result or has_unknown_result
         have_all_failed = self._failed_addresses.issuperset(
@@ -262,18 +267,18 @@ class RetryPlan:
         self._tried_addresses.add(self._address)
         self._choose_next_node(error, now)
 
-    def _avoid_failed_node(self, error: KvError, now: float) -> None:
+    def _avoid_failed_node(self, error: KvError, now: float, *, has_failed: bool) -> None:
         """Steer later attempts away from a node that is at fault, also those of other calls."""
-        if isinstance(error, NODE_FAILURES) or (isinstance(error, NO_REPLY) and error.code is None):
+        if has_failed or (isinstance(error, NO_REPLY) and error.code is None):
             self._nodes.record_failure(self._address, now)
-        is_at_fault = isinstance(error, (*RETRY_ELSEWHERE, *NODE_FAILURES))
+        is_at_fault = has_failed or isinstance(error, RETRY_ELSEWHERE)
         rotation = self._nodes.rotations.get(self._address)
         if rotation is not None and is_at_fault and not isinstance(error, NotLeaderError):
             rotation.move_on(self._attempt_time, now)
         # A name for several nodes has failed for good only if they all fail, one after the other.
-        has_failed = isinstance(error, NODE_FAILURES)
-        self._consecutive_failures = self._consecutive_failures + 1 if has_failed else 0
-        if self._consecutive_failures >= (1 if rotation is None else rotation.address_count):
+        count = self._consecutive_failures.get(self._address, 0) + 1 if has_failed else 0
+        self._consecutive_failures[self._address] = count
+        if count >= (1 if rotation is None else rotation.address_count):
             self._failed_addresses.add(self._address)
 
     def _choose_next_node(self, error: KvError, now: float) -> None:

@@ -22,7 +22,8 @@ from kvstore._generated import admin, kv
 from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.errors import NodeBusyError, PermissionDeniedError, TlsHandshakeError
 from rpcgen_py import TlsOptions, connect
-from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, kvctl, tls_flags, within
+from tests.kvstore.bad_certificates import node_certificates
+from tests.kvstore.cluster import ENVIRONMENT, Cluster, Kvd, Server, kvctl, tls_flags, within
 from tests.kvstore.service.calls import Calls, arguments
 from tests.support.environment.certificates import Authority, authority
 from tests.support.environment.kerberos_realm import ALICE, Realm
@@ -200,6 +201,36 @@ def test_certificates_are_reloaded(
         ):
             late.get("k")
         assert "does not trust this server" in node.stop()
+
+
+def test_kvctl_skips_a_node_whose_certificate_has_expired(tmp_path: Path) -> None:
+    """Only the commands that report on each node fail, and they still show the good one."""
+    bad = Kvd(tmp_path / "bad", *tls_flags(node_certificates()["expired"]))
+    good = Kvd(tmp_path / "good", *tls_flags(authority().server))
+    both = Server(f"{bad.server},{good.server}")
+    both.tls = good.tls = authority().client
+    with bad.launched(), good:
+        bad.wait_until_ready()
+        for line in (
+            "put k v",
+            "get k",
+            "watch k --rev=1 --count=1",
+            "lock name true",
+            "lease grant 60",
+            "member list",
+            "whoami",
+            "status --cluster",
+            f"snapshot save {tmp_path / 'backup'}",
+        ):
+            assert both.ctl(*line.split()) or line.startswith(("lock", "snapshot"))
+        for name in ("status", "health"):
+            result = kvctl(*tls_flags(both.tls), name, "-o", "json", server=both.server)
+            assert result.returncode == ExitCode.UNAVAILABLE
+            bad_row, good_row = json.loads(result.stdout)
+            assert "certificate has expired" in bad_row["error"]
+            assert not good_row["error"]
+        with kvstore.connect(both.server, tls=both.tls, local_cache=True, timeout=60) as store:
+            assert within(60, lambda: store.get("k", max_age=1) and store.cache.hits)
 
 
 def test_certificate_expiration_is_reported(tmp_path: Path, certificates: TlsOptions) -> None:

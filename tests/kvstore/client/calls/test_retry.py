@@ -65,7 +65,12 @@ def test_next_call_avoids_node_that_lost_unrepeatable_write() -> None:
 
 @pytest.mark.parametrize(
     "kind",
-    [errors.NodeFailedError, errors.ProtocolError, errors.WrongClusterError],
+    [
+        errors.NodeFailedError,
+        errors.ProtocolError,
+        errors.TlsHandshakeError,
+        errors.WrongClusterError,
+    ],
 )
 def test_failed_nodes_are_tried_only_once(kind: type[KvError]) -> None:
     plan = make_plan(NodeSelector([A, B]), repeatable=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from pathlib import Path
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 import kvstore
 from kvstore import errors
+from kvstore.client.base import members
 from kvstore.service.accounts import hash_password
 from rpcgen_py import Server, TlsOptions
 from tests.kvstore.cluster import Kvd, run_in_threads, tls_flags
@@ -139,6 +141,8 @@ def test_tls_never_falls_back_to_plain_tcp(scene: Scene) -> None:
         scene.connect(proxy.address, tls=certificates(scene).client, **ACCOUNT).put("app/k", "v")
     with fails(errors.TlsHandshakeError, "TLS"):
         scene.connect_with({"KVCTL_SERVER": proxy.address, "KVCTL_TLS": "1"}).put("open/k", "v")
+    servers = f"{proxy.address},{tls_node(scene).server}"
+    scene.connect(servers, tls=certificates(scene).client, **ACCOUNT).put(f"app/{scene.key}", "v")
     assert {call.name for call in proxy.calls} == {"NULL"}
 
 
@@ -160,6 +164,19 @@ def test_client_logs_in_on_each_new_connection(scene: Scene) -> None:
         client.get("other")
     with fails(errors.PermissionDeniedError, "wrong name or password"):
         scene.connect(proxy.address, user="app", password=ACCOUNT["password"] + "x").put(key, "v")
+
+
+@scenario(on=REAL)
+def test_wrong_password_is_final(scene: Scene) -> None:
+    """Only a client's refresh of the members, which runs in the background, may try it again."""
+    first, second = (scene.add_proxy(plain_node(scene).server) for _ in range(2))
+    start_time = time.monotonic()
+    client = scene.connect(f"{first.address},{second.address}", **ACCOUNT | {"password": "wrong"})
+    with fails(errors.PermissionDeniedError, "wrong name or password"):
+        client.put(f"app/{scene.key}", "v")
+    logins = len(first.received("ADMIN_LOGIN"))
+    assert 1 <= logins <= 1 + (time.monotonic() - start_time) // (0.75 * members.FIRST_PAUSE)
+    assert second.calls == []
 
 
 @scenario("handle", on=REAL)

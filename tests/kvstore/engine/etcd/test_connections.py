@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import subprocess
+from copy import copy
 from functools import partial
 from pathlib import Path
 
@@ -15,10 +16,11 @@ from pyqwest import HTTPVersion
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
 from kvstore.engine.errors import NodeError
-from kvstore.engine.etcd.client import PUT, EtcdClient
+from kvstore.engine.etcd.client import PUT, RANGE, EtcdClient
 from kvstore.engine.etcd.connections import Connector
 from rpcgen_py import TlsOptions
-from tests.kvstore.engine.etcd.cluster import StartEtcd
+from tests.kvstore.bad_certificates import node_certificates
+from tests.kvstore.engine.etcd.cluster import EtcdCluster, StartEtcd
 from tests.kvstore.engine.etcd.fake_client import soon
 from tests.support.environment.certificates import Authority, authority
 
@@ -108,6 +110,27 @@ async def test_certificates_are_checked(etcd_cluster: StartEtcd, tmp_path: Path)
     stranger = Authority(tmp_path, "Another Authority").client
     for tls, reason in ((replace(own, ca=stranger.ca), "unknown CA"), (None, "may need TLS")):
         assert await fails_with(EtcdClient(replace(etcd.options, tls=tls)), reason)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["expired", "rejects the client"])
+def test_member_with_which_tls_fails_is_skipped(
+    etcd_cluster: StartEtcd, tmp_path_factory: pytest.TempPathFactory, fault: str
+) -> None:
+    """A rejection comes after the handshake, so a write that met it would have no known result."""
+    issuer = copy(authority())
+    issuer.server = node_certificates()[fault] or issuer.server
+    good = etcd_cluster(authority=authority())
+
+    async def put(endpoints: tuple[str, ...]) -> None:
+        client = EtcdClient(replace(good.options, endpoints=endpoints))
+        if fault == "rejects the client":
+            await client.call(RANGE, pb.RangeRequest(key=REQUEST.key), soon())
+        await client.call(PUT, REQUEST, soon())
+
+    with EtcdCluster(tmp_path_factory.mktemp("bad"), authority=issuer) as bad:
+        asyncio.run(put(bad.endpoints + good.endpoints))
+    assert good.ctl("get", "--keys-only", "/kv/k").split() == ["/kv/k"]
 
 
 @pytest.mark.slow
