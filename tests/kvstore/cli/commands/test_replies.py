@@ -157,6 +157,10 @@ CASES = [
     Case("put k v", {"PUT": MAYBE_EXECUTED}, "", 3, "kvctl: no quorum; the change may have *"),
     Case("put k v --lease=dead", {"PUT": UNKNOWN_LEASE}, "", 1,
          "kvctl: not stored: lease 000000000000dead does not exist\n"),
+    Case("put k v --ttl=1",
+         {"LEASE_GRANT": {"lease": LEASE, "ttl_ms": 1000}, "PUT": UNKNOWN_LEASE,
+          "LEASE_REVOKE": UNKNOWN_LEASE},
+         "", 3, "kvctl: a ttl of 1 s is too short *; nothing was changed\n"),
     Case("del k", {"DELETE": DELETED}, "2\n", call={"wait": kv.KV_WAIT_ALL}),
     # Transactions.
     Case("txn", SUCCEEDED_TXN, f"SUCCESS\n\n{STORED}v\n\n4\n", stdin=TXN),

@@ -86,6 +86,34 @@ def test_update_with_ttl_grants_new_lease(store: Any) -> None:
     assert not list(store.leases())
 
 
+def test_ttl_that_ends_before_the_write_arrives_is_named(
+    cluster: Cluster, store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.nodes[0]
+    handle = leader.handle
+
+    def handle_late(name: str, *arguments: Any) -> Any:
+        if name in {"KV_PUT", "KV_TXN"}:
+            cluster.advance_in_loop(2)
+        return handle(name, *arguments)
+
+    monkeypatch.setattr(leader, "handle", handle_late)
+    for write, value in ((store.put, "v"), (store.update, lambda _: "v")):
+        with pytest.raises(errors.LeaseTimeout, match=r"ttl of 1 s .*; nothing was changed"):
+            write("k", value, ttl=1)
+        write("k", value, ttl=3)
+        assert store.delete("k")
+
+
+def test_update_with_ttl_passes_on_an_error_about_another_lease(store: Any) -> None:
+    with pytest.raises(errors.LeaseNotFoundError):
+        store.update("k", raise_lease_error, ttl=60)
+
+
+def raise_lease_error(_old: object) -> None:
+    raise errors.LeaseNotFoundError("the function's own lease is lost")
+
+
 @pytest.mark.parametrize(
     ("keys", "function", "error"),
     [
