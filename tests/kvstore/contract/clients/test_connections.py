@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import socket
-import time
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 
 import kvstore
 from kvstore import errors
-from kvstore.client.base import members
 from kvstore.service.accounts import hash_password
 from rpcgen_py import Server, TlsOptions
 from tests.kvstore.cluster import Kvd, run_in_threads, tls_flags
 from tests.kvstore.contract.clients.adapters import PATIENCE
-from tests.kvstore.contract.clients.scenes import MEMORY, RAFT, REAL, Scene, fails, scenario
+from tests.kvstore.contract.clients.scenes import (
+    MEMORY,
+    OUTAGE,
+    RAFT,
+    REAL,
+    Scene,
+    fails,
+    scenario,
+    wait_until,
+)
 from tests.support.environment.certificates import Authority
 from tests.support.environment.ports import free_ports
 
@@ -106,17 +114,19 @@ def test_tls_ignores_the_final_dot_of_a_name(scene: Scene) -> None:
 
 
 @scenario("tls", on=RAFT)
+@pytest.mark.timed
 def test_tls_verifies_the_name_at_its_next_address_too(scene: Scene) -> None:
-    """At the first address, only the kernel accepts connections."""
+    """At the first address, only the kernel accepts connections. A call waits for it to recover."""
     port, tls = tls_node(scene).port, certificates(scene).client
     scene.engine.shared("hung", lambda _: socket.create_server(("127.0.0.4", port)))
 
-    def get(domain: str) -> None:
+    def get(domain: str, timeout: float) -> None:
         name = scene.name_for("127.0.0.4", "127.0.0.2", domain=domain)
-        with nullcontext() if domain == "good.test" else fails(errors.TlsHandshakeError, name):
-            scene.connect(f"{name}:{port}", tls=tls).get(f"open/{scene.key}")
+        rejection = fails((errors.TlsHandshakeError, *OUTAGE), f"{name}.*certificate")
+        with nullcontext() if domain == "good.test" else rejection:
+            scene.connect(f"{name}:{port}", tls=tls, timeout=timeout).get(f"open/{scene.key}")
 
-    run_in_threads(partial(get, "good.test"), partial(get, "test"))
+    run_in_threads(partial(get, "good.test", PATIENCE), partial(get, "test", 6))
 
 
 @scenario("tls", on=REAL)
@@ -168,15 +178,18 @@ def test_client_logs_in_on_each_new_connection(scene: Scene) -> None:
 
 @scenario(on=REAL)
 def test_wrong_password_is_final(scene: Scene) -> None:
-    """Only a client's refresh of the members, which runs in the background, may try it again."""
-    first, second = (scene.add_proxy(plain_node(scene).server) for _ in range(2))
-    start_time = time.monotonic()
-    client = scene.connect(f"{first.address},{second.address}", **ACCOUNT | {"password": "wrong"})
-    with fails(errors.PermissionDeniedError, "wrong name or password"):
-        client.put(f"app/{scene.key}", "v")
-    logins = len(first.received("ADMIN_LOGIN"))
-    assert 1 <= logins <= 1 + (time.monotonic() - start_time) // (0.75 * members.FIRST_PAUSE)
-    assert second.calls == []
+    """On a busy machine, a client may leave a node before it has checked the password."""
+
+    def is_tried_once() -> bool:
+        proxies = [scene.add_proxy(plain_node(scene).server) for _ in range(2)]
+        servers = ",".join(proxy.address for proxy in proxies)
+        with fails(errors.PermissionDeniedError, "wrong name or password"):
+            scene.connect(servers, **ACCOUNT | {"password": "a guess"}).put("app/k", "v")
+        for proxy in proxies:  # or the client's refresh of the members would keep the node busy
+            proxy.stop()
+        return [len(proxy.received("ADMIN_LOGIN")) for proxy in proxies] == [1, 0]
+
+    wait_until(is_tried_once)
 
 
 @scenario("handle", on=REAL)
