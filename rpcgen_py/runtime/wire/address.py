@@ -4,23 +4,30 @@
 names the interface: `[fe80::1%eth0]:9001`, or `%25eth0` as in a URL (RFC 6874).
 
 `@name` instead of a path is an abstract Unix socket, which has no file (unix(7)).
+
+A client also takes several addresses, as a list or with commas (`split_addresses`).
 """
 
 from __future__ import annotations
 
+import re
 import sys
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Self, cast
+from collections.abc import Callable, Sequence
+from typing import Final, Literal, NamedTuple, Self, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 Transport = Literal["tcp", "udp", "unix"]
 
 MAX_UNIX_PATH: Final = 107 if sys.platform == "linux" else 103
 """Maximum length of a Unix socket's path in bytes, without the final NUL (unix(7))."""
+
+MAX_SERVERS: Final = 32
+"""Maximum number of addresses for one client."""
+
+_LISTED: Final = r"(?s)unix://.*?(?=\s*,\s*\w+://|\Z)|[^,\s]+"
+"""One address of a list. A Unix path may contain commas, so it ends only before another URL."""
 
 
 class Address(Struct, frozen=True):
@@ -54,7 +61,7 @@ class FoundAddress(str):
     """An address string that was obtained from the rpcbind of `asked_host`.
 
     `locate_again(timeout=...)` asks rpcbind again, in case the server has moved. Pickling turns it
-    into a plain string, without that method.
+    into a plain string, without that method. Port 0 means that rpcbind has not been asked yet.
     """
 
     __slots__ = ("asked_host", "locate_again")
@@ -71,6 +78,24 @@ class FoundAddress(str):
 
     def __reduce__(self) -> tuple[type[str], tuple[str]]:
         return str, (str(self),)
+
+
+def split_addresses(addresses: object) -> list[Address | str]:
+    """Return the different addresses or hosts in a sequence, or in a string with commas.
+
+    Raises TypeError and ValueError.
+    """
+    is_list = isinstance(addresses, Sequence) and not isinstance(addresses, str)
+    parts: list[Address | str] = []
+    for item in cast("Sequence[object]", addresses) if is_list else [addresses]:
+        if not isinstance(item, str | Address):
+            raise TypeError(f'expected a host, such as "host:4000", or a list: {addresses!r:.60}')
+        parts += re.findall(_LISTED, item) if isinstance(item, str) and "," in item else [item]
+    if not 0 < len(parts := [*dict.fromkeys(parts)]) <= MAX_SERVERS:
+        raise ValueError(f"{len(parts)} addresses: pass at least 1, and at most {MAX_SERVERS}")
+    if len(parts) > 1 and (port := next(filter(str.isdecimal, map(str, parts)), None)):
+        raise ValueError(f"{port!r}: the host is missing; write each address as HOST:PORT")
+    return parts
 
 
 def parse_address(text: str) -> Address:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
+from functools import partial
 from importlib import import_module
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Literal, cast
@@ -19,7 +20,7 @@ from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Callable, Generator, Iterable
+    from collections.abc import Callable, Generator, Iterable, Sequence
 
     from rpcgen_py.runtime.auth.flavor import ClientAuth, ProtectingAuth
     from rpcgen_py.runtime.programs.program import Version
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
 
 def connect(
-    address: Address | str | None = None,
+    address: Address | str | Sequence[Address | str] | None = None,
     *,
     timeout: float = DEFAULT_TIMEOUT,
     auth: ClientAuth | ProtectingAuth | None = None,
@@ -79,6 +80,11 @@ def connect(
     A timeout bounds the whole call: waiting for other calls, lookups, connecting, TLS, the login,
     and the calls of `on_connect`. `close` ends each of these steps.
 
+    `address` can also be a list of up to 32 TCP or Unix addresses, or a string with commas. The
+    client uses the first server that replies to procedure 0 of `program`, and goes on to the next
+    when that refuses connections, or stays silent until a call times out. A call that may have
+    been executed is never resent.
+
     `keepalive` detects a server that hangs, or a broken network, long before a call times out. If
     the server sends nothing for `keepalive` seconds while a call waits, the client calls procedure
     0. If nothing arrives for another `keepalive` seconds, the connection is closed and the call
@@ -105,7 +111,7 @@ def connect(
     `TlsOptions` for more settings, such as certificate files. Calls over Unix sockets are never
     encrypted, as they do not leave the host. `program` is the version that you will call, such as
     `GREET_V1`. You need it only for servers that offer TLS for some of their programs, or
-    that ignore calls to other programs than their own.
+    that ignore calls to other programs than their own, and to skip servers of a list that lack it.
 
     `hooks` run around each call (see `Hook`).
 
@@ -117,7 +123,7 @@ def connect(
     """
     settings = settings_for(**locals())  # all arguments
     reject_eventlet()
-    if settings.address.transport == "udp":
+    if settings.targets[0].address.transport == "udp":
         from rpcgen_py.runtime.transport.client.blocking.datagram import DatagramConnection
 
         inner: Connection = DatagramConnection(settings)
@@ -145,7 +151,7 @@ def _wrap(inner: Connection | AsyncConnection, settings: ClientSettings) -> Any:
     from rpcgen_py.runtime.protocol.hooks import ClientHooks
     from rpcgen_py.runtime.transport.client.login import Login
 
-    hooks = ClientHooks(settings.hooks, settings.address)
+    hooks = ClientHooks(settings.hooks, partial(getattr, settings.core, "server"))
     login = Login(inner, settings.core, settings.protecting_auth)
     if isinstance(inner, Connection):
         from rpcgen_py.runtime.transport.client.blocking.wrapped import WrappedConnection
@@ -188,7 +194,7 @@ class PendingConnection(Coroutine[Any, Any, AsyncConnection]):
 
 
 def connect_async(
-    address: Address | str | None = None,
+    address: Address | str | Sequence[Address | str] | None = None,
     *,
     timeout: float = DEFAULT_TIMEOUT,
     auth: ClientAuth | ProtectingAuth | None = None,
@@ -227,7 +233,7 @@ def connect_async(
 
 
 async def _connect(settings: ClientSettings) -> AsyncConnection:
-    if settings.address.transport == "udp":
+    if settings.targets[0].address.transport == "udp":
         from rpcgen_py.runtime.transport.client.aio.datagram import AsyncDatagramConnection
 
         inner: AsyncConnection = AsyncDatagramConnection(settings)

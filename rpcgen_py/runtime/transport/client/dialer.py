@@ -2,7 +2,8 @@
 
     ┌─► probe ─► resolve, connect, TLS ─► on_connect
     │     └────────────┴─ failed: ask rpcbind, and try the address that it names
-    └── failed again, and `wait_for_ready`: pause
+    ├── failed again, and there is a list of servers: take the next
+    └── all have failed, and `wait_for_ready`: pause
 
 One deadline bounds all steps, and closing the client ends them (see `sockets.waiting`).
 """
@@ -16,14 +17,19 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from rpcgen_py.runtime.errors import (
+    BadReplyError,
     ConnectError,
     OnConnectError,
+    ProgramMismatchError,
     ProgramNotRegisteredError,
+    ProgramUnavailableError,
     RpcError,
     TlsError,
 )
 from rpcgen_py.runtime.transport.client.on_connect import NO_REPLY_ERRORS, OnConnect
 from rpcgen_py.runtime.transport.client.server_address import ServerAddress, halfway_to
+from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
+from rpcgen_py.runtime.transport.sockets.address_rotation import answer_deadline
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import connect_with
 from rpcgen_py.runtime.transport.sockets.system import reason_of
 from rpcgen_py.runtime.transport.sockets.tls import start_tls
@@ -50,7 +56,10 @@ _MAX_READY_PAUSE: Final = 1.0
 """Longest pause with `wait_for_ready`, so that a call notices soon that the server has started."""
 
 _MAX_PROBE_SECONDS: Final = 3.0
-"""Longest wait for the reply to a probe. A proxy may stay silent for ever."""
+"""Longest wait for the reply to a probe of the only server. A proxy may stay silent for ever."""
+
+_WRONG_SERVER_ERRORS: Final = (BadReplyError, ProgramUnavailableError, ProgramMismatchError)
+"""Replies to a probe of the client's own program after which it skips a server of a list."""
 
 
 class Backoff:
@@ -97,16 +106,20 @@ async def keep_trying(attempt: Callable[[], Awaitable[R]], deadline: float, wait
 
 
 @contextmanager
-def expecting_reply(server: object) -> Iterator[None]:
-    """Raise `ConnectError` if the probe in the block gets no reply. An RPC error is a reply."""
+def expecting_reply(server: object, *useless: type[RpcError]) -> Iterator[None]:
+    """Raise `ConnectError` if the probe in the block gets no reply, or one that is `useless`.
+
+    Any other RPC error is a reply.
+    """
     try:
         yield
     except ConnectError:
         raise
     except NO_REPLY_ERRORS as error:
         raise ConnectError(f"not ready: {error.reason}", server=server) from error
-    except RpcError:
-        pass
+    except RpcError as error:
+        if isinstance(error, useless):
+            raise ConnectError(error.reason, server=server) from error
 
 
 class ClosedOnError:
@@ -164,16 +177,18 @@ class Dialer:
         `open_link` prepares a link to `server`, and has at most `seconds` in each attempt.
         `run_on_connect` is called only if the user has set that option.
         """
+        find_and_open = self._open_any if self.server.has_others else self._find_and_open
 
         async def attempt() -> None:
             try:
-                await self._find_and_open(open_link, min(deadline, monotonic() + seconds))
+                await find_and_open(open_link, min(deadline, monotonic() + seconds))
                 if run_on_connect is not None and self.settings.on_connect is not None:
                     await run_on_connect(self.settings.on_connect, deadline)
                     self.settings.on_connect.has_succeeded = True
             except ConnectError as error:
                 self.settings.core.check_open()  # `close` may be the reason
                 self.server.add_advice(error)
+                self.server.move_on()  # in case `on_connect` has failed
                 self.failure = copy(error)
                 raise
             self.failure = None
@@ -183,22 +198,58 @@ class Dialer:
         else:
             await attempt()
 
+    async def _open_any(self, open_link: Step, deadline: float) -> None:
+        """Open a link to the first server of the list that answers.
+
+        One that runs out of time may only be slow, so it gets another turn after all the others.
+        """
+        server, targets = self.server, self.settings.targets
+        errors: dict[int, RpcError] = {}  # without tracebacks, as in `failure`
+        queue = server.rotation.order(range(len(targets)))
+        while queue and (len(errors) < len(targets) or monotonic() < deadline):
+            index = queue.pop(0)
+            errors.setdefault(index, ConnectError("timed out", server=targets[index].address))
+            self.failure = self._summarize(errors)
+            has_untried = len(errors) < len(targets)
+            limit = halfway_to(deadline) if has_untried else monotonic() + DEFAULT_TIMEOUT
+            end = min(limit, answer_deadline(deadline, len(targets), has_untried=has_untried))
+            try:
+                await server.select(index, end)
+                return await self._find_and_open(open_link, end)
+            except RpcError as error:
+                self.settings.core.check_open()
+                server.add_advice(error)
+                errors[index] = copy(error)
+            server.move_on()
+            if monotonic() >= end:
+                queue = server.rotation.order(range(len(targets)))
+        raise self._summarize(errors)
+
+    def _summarize(self, errors: dict[int, RpcError]) -> ConnectError:
+        """Return the error that names each server's. A `TlsError` would end `wait_for_ready`."""
+        is_tls = [isinstance(error, TlsError) for error in errors.values()]
+        kind = TlsError if (all if self.settings.wait_for_ready else any)(is_tls) else ConnectError
+        return kind("no server is available" + "".join(f" ({e})" for e in errors.values()))
+
     async def _find_and_open(self, open_link: Step, deadline: float) -> None:
-        if self.settings.locate_again is not None:
+        if self.server.locate_again is not None:
             with suppress(ConnectError):
                 return await self._probe_and_open(open_link, halfway_to(deadline))
             await self.server.ask_rpcbind(deadline)
         return await self._probe_and_open(open_link, deadline)
 
     async def _probe_and_open(self, open_link: Step, deadline: float) -> None:
-        settings, address = self.settings, self.server.current
-        if settings.wait_for_ready and not settings.sockets.has_user_socket:
-            probe = self.probe = self._connection_class(settings.for_probe(address, deadline))
+        settings, address, has_others = self.settings, self.server.current, self.server.has_others
+        if (settings.wait_for_ready or has_others) and not settings.sockets.has_user_socket:
+            probe_settings = settings.for_probe(address, self.server.tls_host, deadline)
+            probe = self.probe = self._connection_class(probe_settings)
+            useless = _WRONG_SERVER_ERRORS if settings.program else (BadReplyError,)
             try:
                 settings.core.check_open()  # `close` may have missed this probe
-                with expecting_reply(address):
+                with expecting_reply(address, *(useless if has_others else ())):
                     await result_of(probe.open(deadline))
-                    seconds = min(deadline - monotonic(), _MAX_PROBE_SECONDS)
+                    seconds = deadline - monotonic()
+                    seconds = seconds if has_others else min(seconds, _MAX_PROBE_SECONDS)
                     await result_of(probe.call(settings.probe, b"", seconds))
             finally:
                 self.probe = None
@@ -213,7 +264,7 @@ class Dialer:
             if (rotation := settings.sockets.rotation) is not None:
                 rotation.record_connection(sock, settings.core)
                 deadline = rotation.handshake_deadline(deadline)
-            if (tls := settings.tls) is None:
+            if (tls := settings.tls) is None or address.transport == "unix":
                 return sock, None
-            named = address.with_endpoint(settings.tls_host, address.port)
+            named = address.with_endpoint(self.server.tls_host, address.port)
             return sock, await start_tls(waiter, sock, named, tls, settings.program, deadline)

@@ -30,11 +30,11 @@ from rpcgen_py.runtime.protocol.client_core import ClientCore
 from rpcgen_py.runtime.transport.client.on_connect import OnConnect
 from rpcgen_py.runtime.transport.sockets.address_rotation import RotatingAddress
 from rpcgen_py.runtime.transport.sockets.source import ClientSockets, SourcePort
-from rpcgen_py.runtime.wire.address import Address, FoundAddress, parse_address
+from rpcgen_py.runtime.wire.address import Address, FoundAddress, parse_address, split_addresses
 from rpcgen_py.runtime.wire.record_marking import max_record_for
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
     from rpcgen_py.runtime.auth.flavor import ClientAuth, ProtectingAuth
     from rpcgen_py.runtime.programs.program import Procedure, Version
@@ -47,25 +47,50 @@ Tls: TypeAlias = "TlsOptions | TlsContexts | bool | Literal['required', 'preferr
 """The type of the `tls` option. True means "required"."""
 
 
-def _address_and_sockets(
-    address: Address | str | None, source_port: SourcePort, sock: socket.socket | None
-) -> tuple[Address, ClientSockets]:
-    """Return the server's address and the client's sockets, for the arguments of `connect`.
+class Target(NamedTuple):
+    """One of a client's servers.
 
-    Raises ValueError for invalid arguments.
+    `tls_host` is the host that the user has named. Certificates are checked against it, because
+    anyone on the network can forge the address in rpcbind's reply. `locate_again(timeout=...)` asks
+    rpcbind where the server is now, and is None if the address does not come from rpcbind.
+    """
+
+    address: Address
+    tls_host: str
+    locate_again: Callable[..., str] | None = None
+
+
+def target_for(address: Address | str) -> Target:
+    """Return the server at an address. Raises ValueError."""
+    server = parse_address(address) if isinstance(address, str) else address
+    if isinstance(address, FoundAddress):
+        return Target(server, address.asked_host, address.locate_again)
+    return Target(server, server.host)
+
+
+def _targets_and_sockets(
+    address: object, source_port: SourcePort, sock: socket.socket | None
+) -> tuple[tuple[Target, ...], ClientSockets]:
+    """Return the servers and the client's sockets, for the arguments of `connect`.
+
+    Raises TypeError and ValueError for invalid arguments.
     """
     if source_port not in {0, "reserved"}:
         raise ValueError(f"source_port={source_port!r}: use 'reserved', or pass a socket")
     if address is not None:
-        server = parse_address(address) if isinstance(address, str) else address
+        addresses = split_addresses(address)
     elif sock is not None:
-        server = _peer_address(sock)
+        addresses = [_peer_address(sock)]
     else:
         raise ValueError("connect: nothing to connect to; pass an address or a connected socket")
-    if source_port and server.transport == "unix":
-        raise ValueError(f"{server}: a Unix socket has no source port")
+    targets = tuple(dict.fromkeys(map(target_for, addresses)))
+    for server, *_ in targets:
+        if source_port and server.transport == "unix":
+            raise ValueError(f"{server}: a Unix socket has no source port")
+        if len(targets) > 1 and server.transport == "udp":
+            raise ValueError("several addresses: UDP can't fail over safely; use TCP, or only one")
     rotation = address if isinstance(address, RotatingAddress) else None
-    return server, ClientSockets(source_port, sock, rotation, can_open=address is not None)
+    return targets, ClientSockets(source_port, sock, rotation, can_open=address is not None)
 
 
 def _peer_address(sock: socket.socket) -> Address:
@@ -117,14 +142,10 @@ class ClientSettings(NamedTuple):
     """The settings of one client, made from the address and `ConnectOptions`.
 
     `protecting_auth` is `auth` if that protects each call, as RPCSEC_GSS does. Otherwise `core`
-    sends the credentials. `tls_host` is the host that the user has named. Certificates are
-    checked against it, because anyone on the network can forge the address in rpcbind's reply.
-
-    `address` is where the server was at first; see `ServerAddress`. `locate_again(timeout=...)`
-    asks rpcbind where it is now, and is None if the address did not come from rpcbind.
+    sends the credentials. `targets` are where the servers were at first; see `ServerAddress`.
     """
 
-    address: Address
+    targets: tuple[Target, ...]
     sockets: ClientSockets
     core: ClientCore
     timeout: float
@@ -136,8 +157,6 @@ class ClientSettings(NamedTuple):
     auth: ClientAuth | ProtectingAuth | None
     protecting_auth: ProtectingAuth | None
     tls: TlsContexts | None
-    tls_host: str
-    locate_again: Callable[..., str] | None
     program: Version | None
     hooks: tuple[Hook, ...]
     on_connect: OnConnect | None
@@ -149,15 +168,14 @@ class ClientSettings(NamedTuple):
         program = self.program
         return null_procedure(*((program.program, program.number) if program else (100000, 2)))
 
-    def for_probe(self, address: Address, deadline: float) -> ClientSettings:
+    def for_probe(self, address: Address, tls_host: str, deadline: float) -> ClientSettings:
         """Return the settings for a connection that only carries a *probe*, a call of `probe`.
 
         A connection alone does not show that a server is ready, as port proxies always accept one.
         The user's connection cannot carry the probe, as some servers close after each call.
         """
         return self._replace(
-            address=address,
-            locate_again=None,
+            targets=(Target(address, tls_host),),
             sockets=self.sockets.without_user_socket(),
             core=ClientCore(),
             timeout=deadline - monotonic(),
@@ -184,7 +202,7 @@ def _check_options(options: ConnectOptions) -> None:
 
 
 def settings_for(
-    address: Address | str | None, **options: Unpack[ConnectOptions]
+    address: Address | str | Sequence[Address | str] | None, **options: Unpack[ConnectOptions]
 ) -> ClientSettings:
     """Return the settings for all arguments of `connect`. Raises TypeError and ValueError."""
     auth, tls, record_marking = options["auth"], options["tls"], options["record_marking"]
@@ -192,7 +210,8 @@ def settings_for(
     check_auth(auth, can_protect=True)
     if record_marking not in {"strict", "lenient"}:
         raise ValueError(f"record_marking: 'strict' or 'lenient', not {record_marking!r}")
-    server, sockets = _address_and_sockets(address, options["source_port"], options["sock"])
+    targets, sockets = _targets_and_sockets(address, options["source_port"], options["sock"])
+    server = targets[0].address
     if options["on_connect"] is not None and server.transport == "udp":
         raise ValueError(f"{server}: on_connect needs TCP or a Unix socket, as UDP never connects")
     hooks, limit = tuple(options["hooks"]), options["max_length"]
@@ -209,7 +228,7 @@ def settings_for(
     )
     core.server = server
     return ClientSettings(
-        server,
+        targets,
         sockets,
         core,
         options["timeout"],
@@ -220,9 +239,7 @@ def settings_for(
         lenient=record_marking == "lenient",
         auth=options["auth"],
         protecting_auth=protecting_auth,
-        tls=None if tls is None or tls is False else _contexts_for(tls, server),
-        tls_host=address.asked_host if isinstance(address, FoundAddress) else server.host,
-        locate_again=address.locate_again if isinstance(address, FoundAddress) else None,
+        tls=None if tls is None or tls is False else _contexts_for(tls, targets),
         program=options["program"],
         hooks=hooks,
         on_connect=None if options["on_connect"] is None else OnConnect(options["on_connect"]),
@@ -230,11 +247,11 @@ def settings_for(
     )
 
 
-def _contexts_for(tls: Tls, address: Address) -> TlsContexts | None:
-    """Return the contexts for `tls`, or None for a Unix socket. Raises ValueError."""
-    if address.transport == "udp":
+def _contexts_for(tls: Tls, targets: Sequence[Target]) -> TlsContexts | None:
+    """Return the contexts for `tls`, or None if there are only Unix sockets. Raises ValueError."""
+    if (address := targets[0].address).transport == "udp":
         raise ValueError(f"{address}: UDP has no TLS; use TCP")
-    if address.transport == "unix":
+    if all(target.address.transport == "unix" for target in targets):
         return None
     from rpcgen_py.runtime.tls.session import client_contexts
 

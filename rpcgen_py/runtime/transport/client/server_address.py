@@ -5,12 +5,15 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.runtime.errors import ConnectError, RpcError
 from rpcgen_py.runtime.programs.program import null_procedure
+from rpcgen_py.runtime.transport.client.options import ClientSettings, target_for
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
+from rpcgen_py.runtime.transport.sockets.address_rotation import Rotation
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import find_responding_address
 from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
 from rpcgen_py.runtime.wire.address import is_this_host, parse_address
@@ -20,7 +23,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.transport.sockets.system import AddrInfo
     from rpcgen_py.runtime.transport.sockets.waiting import Waiter
     from rpcgen_py.runtime.wire.address import Address
@@ -52,21 +54,25 @@ def halfway_to(deadline: float) -> float:
 class ServerAddress:
     """Where the server of one client is. No other part changes the address.
 
-    `current` changes if it came from rpcbind, and the server has registered another port since.
-    Each TCP connection resolves its host anew. UDP has no connections, so it keeps the result in
-    `addrinfo`.
+    `current` changes if it came from rpcbind, and the server has registered another port since, or
+    if the dialer `select`s another server of a list. Each TCP connection resolves its host anew.
+    UDP has no connections, so it keeps the result in `addrinfo`.
 
     Whoever suspects that the server has moved sets `ClientCore.may_have_moved`. Before its next
     call, the connection then runs `follow`, or `choose` for UDP, which clear that flag.
     """
 
     def __init__(self, settings: ClientSettings, waiter: Waiter) -> None:
-        self.current = settings.address
+        self.current, self.tls_host, self.locate_again = settings.targets[0]
+        self.has_others = len(settings.targets) > 1
+        self._targets = [*settings.targets]
+        self.rotation = Rotation[int]()  # of the indexes of `settings.targets`
+        # Otherwise the probe or `on_connect` shows that a server of the list has the program.
+        self._may_lack_program = not (settings.program or settings.on_connect)
         self.addrinfo: AddrInfo | None = None  # None until `resolve`
         self._candidates: list[AddrInfo] = []  # several addresses, until the first call chooses one
         self._core = settings.core
         self._sockets = settings.sockets
-        self._locate_again = settings.locate_again
         self._waiter = waiter
         self._lookup_advice = ""  # why the port is closed, if rpcbind's latest reply has shown that
 
@@ -76,7 +82,7 @@ class ServerAddress:
         Of several tasks that ask at once, only the first to get the new address gets True. The
         others must not retire the link that it has opened since.
         """
-        locate, deadline = self._locate_again, halfway_to(deadline)
+        locate, deadline = self.locate_again, halfway_to(deadline)
         if locate is None or (seconds := deadline - monotonic()) <= 0:
             return False
         self._lookup_advice, has_moved = "", False
@@ -101,7 +107,23 @@ class ServerAddress:
     async def follow(self, deadline: float) -> bool:
         """Look for the server, and return whether the next call needs a new link to reach it."""
         self._core.may_have_moved = False
+        if self.has_others:
+            return self._may_lack_program
         return await self.ask_rpcbind(deadline) or self._sockets.rotation is not None
+
+    async def select(self, index: int, deadline: float) -> None:
+        """Make a server of the list `current`. Raises `RpcError` if rpcbind can't name its port."""
+        self.rotation.current, target = index, self._targets[index]
+        if target.locate_again is not None and not target.address.port:
+            lookup = partial(target.locate_again, timeout=max(deadline - monotonic(), 0.001))
+            found = await self._waiter.run_in_thread(lookup, inf)  # it keeps the deadline itself
+            target = self._targets[index] = target_for(found)
+        self.current, self.tls_host, self.locate_again = target
+        self._core.server, self._lookup_advice = self.current, ""
+
+    def move_on(self) -> None:
+        """Let the next link begin with another server of the list, as this one has failed."""
+        self.rotation.move_on(now := monotonic(), now)
 
     # ------------------------------------------------------------------ UDP
 

@@ -101,11 +101,35 @@ def test_host_is_looked_up(add: Add, program: int, transport: str, other: str) -
         add("localhost", **options)
 
 
+@with_both_clients
+def test_first_server_that_answers_is_used(add: Add) -> None:
+    (closed,) = free_ports(1)
+    with calculator("127.0.0.1:0", program=1) as other, calculator("127.0.0.1:0") as server:
+        (address,) = server.addresses
+        assert add([f"localhost:{closed}", *other.addresses, address]) == 8
+        assert add(f"localhost:{closed}, {address}") == 8
+        assert add(("127.0.0.2", "127.0.0.1"), address.port) == 8
+        with pytest.raises(ValueError, match="UDP can't fail over"):
+            add("127.0.0.2,127.0.0.1", transport="udp")
+
+
+@with_rpcbind
+@with_both_clients
+def test_listed_hosts_are_looked_up(add: Add, program: int) -> None:
+    for_name = authority().issue("name", "/CN=name", "DNS:localhost")
+    hosts, options = "no..name,localhost:1,localhost", {"program": program}
+    with calculator("127.0.0.1:0", program=program, tls=for_name) as server, Registration(server):
+        assert add(hosts, tls=authority().client, **options) == 8
+    with pytest.raises(ConnectError, match=r"'no\.\.name'.*localhost:1: .*not registered"):
+        add(hosts, **options)
+
+
 @with_rpcbind
 def test_client_follows_moved_server() -> None:
     first_port, second_port = free_ports(2)
     with calculator(f"localhost:{first_port}") as server, Registration(server):
         clients = CALC_V1Client("localhost"), CALC_V1Client(locate.find("localhost", CALC_V1))
+        clients += (CALC_V1Client("localhost:1,localhost"),)
     with calculator(f"localhost:{second_port}") as server, Registration(server):
         for client in clients:
             with client:

@@ -46,7 +46,7 @@ class Backchannel(AsyncConnection):
         self._core = WrappedCore(max_pending=MAX_CALLBACKS)
         self._connection = connection
         self._write, self._on_wait = write, on_wait
-        self._hooks = ClientHooks(connection.hooks, connection.peer)
+        self._hooks = ClientHooks(connection.hooks, lambda: connection.peer)
         self.limit, self.timeout = self._core.limit, DEFAULT_TIMEOUT
         connection.take_reply = self._core.receive
         connection.add_cancel_callback(self, partial(self._core.disconnect, _DISCONNECTED))

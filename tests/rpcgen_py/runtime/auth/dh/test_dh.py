@@ -91,6 +91,18 @@ def test_handler_sees_netname(
         assert {context.identity.principal for context in service.contexts} == {ALICE}
 
 
+def test_client_moves_to_server_with_same_netname(keys: PeerKeys, connect: Connecting) -> None:
+    with (
+        harness.serving(flavors=[DhServer(keys.server)]) as (server, _, first),
+        harness.serving(flavors=[DhServer(keys.server)]) as (_, spare, second),
+        connect([first, second], auth=AuthDh(keys.client, CALC)) as client,
+    ):
+        assert harness.is_reachable(client)
+        server.stop(0)
+        harness.wait_until(lambda: harness.is_reachable(client))
+        assert [context.identity.principal for context in spare.contexts] == [ALICE]
+
+
 def test_server_reloads_key_file(
     tmp_path: Path, connect: Connecting, caplog: pytest.LogCaptureFixture
 ) -> None:

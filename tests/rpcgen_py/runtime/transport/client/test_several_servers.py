@@ -1,0 +1,387 @@
+"""Clients with a list of servers, some of which are down, hung or unsuitable."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import inf
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+import rpcgen_py
+from rpcgen_py import Address, Hook, Kerberos, KerberosServer, TlsOptions, connect_async
+from rpcgen_py.errors import (
+    ConnectError,
+    ConnectionClosedError,
+    ConnectionLostError,
+    ProgramUnavailableError,
+    ReplyTimeout,
+    TlsError,
+)
+from rpcgen_py.runtime.wire.address import MAX_SERVERS, split_addresses
+from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncClient, operands
+from sunrpc_calc.service import Calculator1
+from tests.calc.servers import RunningServer, running
+from tests.rpcgen_py.runtime.transport import harness
+from tests.rpcgen_py.runtime.transport.harness import (
+    Connecting,
+    fake_server,
+    hosting,
+    in_thread,
+    invoke,
+    is_reachable,
+    receive_call,
+    wait_until,
+)
+from tests.rpcgen_py.runtime.transport.service import ECHO, HOLD, TEST_V1, Service, echo_of
+from tests.support.environment.certificates import authority
+from tests.support.environment.ports import free_ports, unconnectable_address
+
+
+@pytest.fixture
+def closed() -> str:
+    """Return an address that refuses connections."""
+    return f"tcp://127.0.0.1:{free_ports(1)[0]}"
+
+
+@contextmanager
+def silent_address() -> Iterator[str]:
+    """Yield an address where the kernel accepts connections, and nobody reads them."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield f"tcp://127.0.0.1:{listener.getsockname()[1]}"
+
+
+@contextmanager
+def paused(server: RunningServer) -> Iterator[None]:
+    server.process.send_signal(signal.SIGSTOP)
+    try:
+        state = Path(f"/proc/{server.process.pid}/task")
+        wait_until(lambda: all(") T " in (task / "stat").read_text() for task in state.iterdir()))
+        yield
+    finally:
+        server.process.send_signal(signal.SIGCONT)
+
+
+def address_of(server: RunningServer) -> str:
+    return f"tcp://127.0.0.1:{server.port_of('tcp', '127.')}"
+
+
+def add(client: Any, timeout: float | None = None) -> int:
+    return client.call(CALC_V1.ADD, CALC_V1.ADD.pack_args(operands(5, 3)), timeout)
+
+
+class Peers(Hook):
+    """A hook that records the server of each call, before it and after it has succeeded."""
+
+    def __init__(self) -> None:
+        self.planned: list[str] = []
+        self.seen: list[str] = []
+
+    def before(self, call: Any) -> None:
+        self.planned.append(str(call.peer))
+
+    def after(self, call: Any, result: object) -> None:
+        self.seen.append(str(call.peer))
+
+
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [
+        ("a:1,b:2", ["a:1", "b:2"]),
+        (" a:1 , [::1]:2, c,", ["a:1", "[::1]:2", "c"]),
+        (("a:1", "b:2,c:3", "a:1"), ["a:1", "b:2", "c:3"]),
+        ("unix:///run/a,b:1, c ", ["unix:///run/a,b:1, c "]),
+        ("a:1, unix://@x,y, unix:///z,tcp://b", ["a:1", "unix://@x,y", "unix:///z", "tcp://b"]),
+        ([Address("unix", path="/a,tcp://b")], [Address("unix", path="/a,tcp://b")]),
+    ],
+)
+def test_list_is_split(addresses: Any, expected: list[Any]) -> None:
+    assert split_addresses(addresses) == expected
+
+
+@pytest.mark.parametrize("function", [rpcgen_py.connect, connect_async])
+@pytest.mark.parametrize(
+    ("addresses", "message"),
+    [
+        ([], "0 addresses: pass at least 1"),
+        (" , ", "0 addresses"),
+        ([f"localhost:{port}" for port in range(MAX_SERVERS + 1)], "33 addresses: .* at most 32"),
+        (("localhost", 1), "expected a host"),
+        ("localhost:1,2", "'2': the host is missing"),
+        ("localhost:1,localhost", "a port is missing"),
+        ("localhost:1,udp://localhost:2", "UDP can't fail over"),
+    ],
+)
+def test_invalid_list_is_explained(function: Any, addresses: Any, message: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=message):
+        function(addresses)
+
+
+def test_one_udp_server_may_be_listed(connect: Connecting) -> None:
+    with hosting(Service(), at=harness.UDP) as address, connect([address, str(address)]) as client:
+        assert is_reachable(client)
+
+
+def test_last_server_of_longest_list_is_reached(connect: Connecting, tmp_path: Path) -> None:
+    missing = [f"unix://{tmp_path}/{number}" for number in range(MAX_SERVERS - 1)]
+    with (
+        hosting(Service(), at=f"unix://{tmp_path}/a,b") as address,
+        connect(", ".join([*missing, str(address)])) as client,
+    ):
+        assert is_reachable(client)
+
+
+def test_client_reconnects_to_its_restarted_server(connect: Connecting, closed: str) -> None:
+    spare = Service()
+    with (
+        hosting(spare) as second,
+        harness.serving(closed) as (server, _, first),
+        connect([first, second]) as client,
+    ):
+        server.stop(0)
+        with hosting(Service(), at=first):
+            wait_until(lambda: is_reachable(client))
+    assert spare.seen == []
+
+
+@pytest.mark.parametrize("hung", [silent_address, unconnectable_address])
+@pytest.mark.parametrize("timeout", [3, pytest.param(inf, marks=pytest.mark.slow)])
+def test_hung_server_is_skipped(connect: Connecting, hung: Any, timeout: float) -> None:
+    with (
+        hung() as first,
+        hosting(Service()) as second,
+        connect([first, second], timeout=timeout) as client,
+    ):
+        assert is_reachable(client)
+
+
+def test_unsuitable_servers_are_skipped(connect: Connecting, closed: str) -> None:
+    newer = Service()
+    newer.version = replace(TEST_V1, number=2)
+    with (
+        hosting(Calculator1()) as other_program,
+        hosting(newer) as other_version,
+        fake_server(lambda sock: sock.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")) as web,
+        hosting(Service()) as good,
+    ):
+        bad = ["no..name:1", closed, other_program, other_version, web]
+        with connect([*bad, good], program=TEST_V1) as client:
+            assert is_reachable(client)
+        with pytest.raises(ConnectError) as caught, connect(bad, program=TEST_V1):
+            pass
+    for problem in (
+        "host 'no..name' could not be resolved",
+        f"{closed}: Connection refused",
+        f"{other_program}: the server does not have this program",
+        f"{other_version}: the server only has version 2",
+        f"{web}: the server sent ",
+    ):
+        assert problem in str(caught.value)
+
+
+def test_error_names_server_that_hangs_until_timeout(connect: Connecting, closed: str) -> None:
+    with (
+        silent_address() as hung,
+        pytest.raises(ConnectError, match=f"{closed}: .*{hung}: "),
+        connect([closed, hung], timeout=1),
+    ):
+        pass
+
+
+@pytest.mark.slow
+def test_slow_server_gets_another_turn(connect: Connecting, closed: str) -> None:
+    probes = []
+
+    def ignore_first_probe(sock: socket.socket) -> None:
+        probes.append(call := receive_call(sock))
+        if len(probes) > 1:
+            sock.sendall(echo_of(call))
+
+    with fake_server(ignore_first_probe) as slow, connect([slow, closed]) as client:
+        assert is_reachable(client)
+
+
+def test_without_program_next_call_leaves_server_that_lacks_it(connect: Connecting) -> None:
+    with (
+        hosting(Calculator1()) as first,
+        hosting(Service()) as second,
+        connect([first, second]) as client,
+    ):
+        with pytest.raises(ProgramUnavailableError, match=str(first)):
+            invoke(client, ECHO)
+        assert is_reachable(client)
+
+
+def test_call_of_another_program_does_not_leave_server(connect: Connecting) -> None:
+    service = Service()
+    with (
+        hosting(service) as first,
+        hosting(Service()) as second,
+        connect([first, second], program=TEST_V1) as client,
+    ):
+        with pytest.raises(ProgramUnavailableError):
+            add(client)
+        invoke(client, ECHO, b"1")
+    assert service.seen == [b"1"]
+
+
+def test_killed_servers_take_turns(connect: Connecting) -> None:
+    peers, logins = Peers(), []
+    with running() as first, running() as second:
+        one, two = address_of(first), address_of(second)
+        with connect([one, two], hooks=[peers], on_connect=logins.append) as client:
+            assert add(client) == 8
+            first.process.kill()
+            first.process.wait()
+            assert add(client) == 8
+            with hosting(Calculator1(), at=one):
+                assert add(client) == 8  # it does not return to the first without a reason
+                second.process.kill()
+                second.process.wait()
+                assert add(client) == 8
+    assert peers.seen == [one, two, two, one]
+    assert peers.planned[2] == two
+    assert len(logins) == 3
+
+
+@pytest.mark.parametrize(
+    ("options", "timeout", "error"),
+    [({}, 0.3, ReplyTimeout), ({"keepalive": 0.5}, None, ConnectionLostError)],
+)
+def test_paused_server_fails_one_call(
+    connect: Connecting, options: Any, timeout: float | None, error: type[Exception]
+) -> None:
+    with running() as first, hosting(Calculator1()) as second:
+        one = address_of(first)
+        with connect([one, second], **options) as client, paused(first):
+            with pytest.raises(error, match=one):
+                add(client, timeout)
+            assert add(client) == 8
+
+
+async def test_cancelled_call_leaves_paused_server() -> None:
+    with running() as first, hosting(Calculator1()) as second:
+        async with CALC_V1AsyncClient([address_of(first), second]) as client:
+            with paused(first):
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(client.ADD(operands(1, 1)), 0.3)
+                calls = [client.ADD(operands(n, 1)) for n in range(20)]
+                assert await asyncio.gather(*calls) == [*range(1, 21)]
+
+
+def test_lost_call_is_not_resent(connect: Connecting) -> None:
+    spare = Service()
+    with (
+        hosting(spare) as second,
+        harness.serving() as (server, service, first),
+        connect([first, second]) as client,
+    ):
+        call = in_thread(lambda: invoke(client, HOLD, b"once"))
+        wait_until(lambda: service.held)
+        server.stop(0)
+        with pytest.raises(ConnectionLostError, match=first):
+            call.result()
+        invoke(client, ECHO, b"next")
+    assert (service.seen, spare.seen) == ([b"once"], [b"next"])
+
+
+def test_slow_call_does_not_cost_the_only_healthy_server(connect: Connecting, closed: str) -> None:
+    with harness.serving() as (_, service, address), connect([address, closed]) as client:
+        with pytest.raises(ReplyTimeout):
+            invoke(client, HOLD, b"slow", timeout=0.1)
+        invoke(client, ECHO, b"next")
+        wait_until(lambda: sorted(service.seen) == [b"next", b"slow"])
+
+
+def test_each_certificate_must_name_its_own_server(connect: Connecting, tmp_path: Path) -> None:
+    for_name = replace(authority().issue("name", "/CN=name", "DNS:localhost"), ca="")
+    for_address = replace(authority().issue("address", "/CN=address", "IP:127.0.0.1"), ca="")
+    tls, peers = TlsOptions(ca=authority().file), Peers()
+    with (
+        hosting(Service(), tls=for_name) as first,
+        hosting(Service(), tls=for_address) as second,
+        hosting(Service(), at=f"unix://{tmp_path}/s") as local,
+    ):
+        wrong = [first, f"localhost:{second.port}"]
+        for good in (f"tcp://localhost:{first.port}", str(second), str(local)):
+            with connect([*wrong, good], tls=tls, hooks=[peers]) as client:
+                assert is_reachable(client)
+                assert peers.seen[-1] == good
+        message = "not for '127.0.0.1'.*not for 'localhost'"
+        with pytest.raises(TlsError, match=message), connect([f"{local}x", *wrong], tls=tls):
+            pass
+        with pytest.raises(TlsError), connect(wrong, tls=tls, wait_for_ready=True, timeout=inf):
+            pass
+
+
+def test_wait_for_ready_outlasts_one_tls_error(connect: Connecting, closed: str) -> None:
+    def call() -> bool:
+        tls = TlsOptions(ca=authority().file)
+        with connect([first, closed], tls=tls, wait_for_ready=True) as client:
+            return is_reachable(client)
+
+    attempts = []
+
+    def refuse_tls(sock: socket.socket) -> None:
+        attempts.append(call := receive_call(sock))
+        sock.sendall(echo_of(call))
+
+    with fake_server(refuse_tls) as first:
+        result = in_thread(call)
+        wait_until(lambda: len(attempts) > 1 or result.done())
+        with hosting(Service(), at=closed, tls=harness.server_only()):
+            assert result.result()
+
+
+def test_close_ends_the_search(connect: Connecting) -> None:
+    accepted = []
+    with (
+        fake_server(accepted.append) as hung,
+        harness.serving() as (_, _, first),
+        connect([first, hung], timeout=inf) as client,
+    ):
+        with pytest.raises(ReplyTimeout):
+            invoke(client, HOLD, timeout=0.1)
+        call = in_thread(lambda: invoke(client, ECHO))
+        wait_until(lambda: accepted)
+        client.close()
+        with pytest.raises(ConnectionClosedError):
+            call.result(harness.STEP_TIMEOUT)
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+def test_forked_child_fails_over_alone() -> None:
+    first, second = Service(), Service()
+    with hosting(first) as one, hosting(second) as two, rpcgen_py.connect([one, two]) as client:
+        if not (child := os.fork()):
+            try:
+                invoke(client, ECHO, b"child")
+                with pytest.raises(ReplyTimeout):
+                    invoke(client, HOLD, b"slow", timeout=0.1)
+                invoke(client, ECHO, b"moved")
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        invoke(client, ECHO, b"parent")
+        first.release_all()
+    assert ({b"child", b"parent"} - {*first.seen}, second.seen) == (set(), [b"moved"])
+
+
+@pytest.mark.usefixtures("realm")
+def test_kerberos_logs_in_at_next_server(connect: Connecting) -> None:
+    with (
+        harness.serving(flavors=[KerberosServer()]) as (server, _, first),
+        harness.serving(flavors=[KerberosServer()]) as (_, spare, second),
+        connect([first, second], auth=Kerberos("calc@localhost")) as client,
+    ):
+        assert is_reachable(client)
+        server.stop(0)
+        wait_until(lambda: is_reachable(client))
+        assert spare.contexts[0].identity.principal
