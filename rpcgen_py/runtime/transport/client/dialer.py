@@ -55,7 +55,7 @@ _MAX_PAUSE: Final = 30.0
 _MAX_READY_PAUSE: Final = 1.0
 """Longest pause with `wait_for_ready`, so that a call notices soon that the server has started."""
 
-_MAX_PROBE_SECONDS: Final = 3.0
+_PROBE_TIMEOUT: Final = 3.0
 """Longest wait for the reply to a probe of the only server. A proxy may stay silent for ever."""
 
 _WRONG_SERVER_ERRORS: Final = (BadReplyError, ProgramUnavailableError, ProgramMismatchError)
@@ -248,9 +248,8 @@ class Dialer:
                 settings.core.check_open()  # `close` may have missed this probe
                 with expecting_reply(address, *(useless if has_others else ())):
                     await result_of(probe.open(deadline))
-                    seconds = deadline - monotonic()
-                    seconds = seconds if has_others else min(seconds, _MAX_PROBE_SECONDS)
-                    await result_of(probe.call(settings.probe, b"", seconds))
+                    end = deadline if has_others else min(deadline, monotonic() + _PROBE_TIMEOUT)
+                    await result_of(probe.call(settings.probe, b"", end - monotonic()))
             finally:
                 self.probe = None
                 await result_of(probe.close())

@@ -77,13 +77,10 @@ def _targets_and_sockets(
     """
     if source_port not in {0, "reserved"}:
         raise ValueError(f"source_port={source_port!r}: use 'reserved', or pass a socket")
-    if address is not None:
-        addresses = split_addresses(address)
-    elif sock is not None:
-        addresses = [_peer_address(sock)]
-    else:
+    addresses = _peer_address(sock) if address is None and sock is not None else address
+    if addresses is None:
         raise ValueError("connect: nothing to connect to; pass an address or a connected socket")
-    targets = tuple(dict.fromkeys(map(target_for, addresses)))
+    targets = tuple(dict.fromkeys(map(target_for, split_addresses(addresses))))
     for server, *_ in targets:
         if source_port and server.transport == "unix":
             raise ValueError(f"{server}: a Unix socket has no source port")

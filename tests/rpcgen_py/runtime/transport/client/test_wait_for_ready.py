@@ -124,7 +124,7 @@ def test_silent_connection_is_replaced(
     connect: Connecting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A proxy holds the first connection open, and never passes it on."""
-    monkeypatch.setattr(dialer, "_MAX_PROBE_SECONDS", 0.2)
+    monkeypatch.setattr(dialer, "_PROBE_TIMEOUT", 0.2)
 
     def wait_for_server(address: str) -> None:
         with connect(address, wait_for_ready=True, timeout=STEP_TIMEOUT):
