@@ -166,6 +166,14 @@ def test_existing_samples_are_kept(run: Run) -> None:
     assert not Path("nowhere").exists()
 
 
+def test_sample_that_does_not_fit_on_the_disk_is_removed() -> None:
+    write({"shop.x": SHOP})
+    script = 'ulimit -f 0; exec "$0" -B -m rpcgen_py compile -Ss -o main.py shop.x'
+    result = subprocess.run(["sh", "-c", script, sys.executable], capture_output=True, check=False)
+    assert b"File too large" in result.stderr
+    assert python_files() == set()
+
+
 def test_output_file_names_the_only_sample_or_else_the_module(run: Run) -> None:
     write({"shop.x": SHOP})
     assert run("compile -Ss -o main.py shop.x") == (0, "", "")
