@@ -258,10 +258,11 @@ class Dialer:
     async def open_stream(self, deadline: float) -> tuple[socket.socket, TlsSession | None]:
         """Return a connected, non-blocking socket, and its TLS session. Raises `ConnectError`."""
         settings, address, waiter = self.settings, self.server.current, self._waiter
+        move_time = 0.0 if (rotation := settings.sockets.rotation) is None else rotation.move_time
         sock = await connect_with(waiter, address, deadline, settings.sockets)
         with ClosedOnError(sock, address):
-            if (rotation := settings.sockets.rotation) is not None:
-                rotation.record_connection(sock, settings.core)
+            if rotation is not None:
+                rotation.record_connection(sock, settings.core, move_time)
                 deadline = rotation.handshake_deadline(deadline)
             if (tls := settings.tls) is None or address.transport == "unix":
                 return sock, None

@@ -42,7 +42,7 @@ class Rotation(Generic[S]):
         self.current: S | None = None
         self._count = 0  # of the servers to choose from, or 0 if that is not known
         self._failure_times: dict[S, float] = {}
-        self._move_time = -inf
+        self.move_time = -inf
         self._cores: WeakSet[ClientCore] = WeakSet()
 
     def order(self, servers: Iterable[S]) -> list[S]:
@@ -57,9 +57,9 @@ class Rotation(Generic[S]):
         address. Both times are on any one clock.
         """
         current = self.current
-        if self._count == 1 or current is None or start_time < self._move_time:
+        if self._count == 1 or current is None or start_time < self.move_time:
             return
-        self._failure_times[current] = self._move_time = now
+        self._failure_times[current] = self.move_time = now
         self.current = None
         with suppress(KeyError):  # unlike iterating, `pop` is safe while other threads connect
             while True:
@@ -84,7 +84,7 @@ class RotatingAddress(Rotation[str], str):
         A client that was given its socket has not looked them up, and assumes that there is one
         more to move on to.
         """
-        return self._count or 1 + (self._move_time > -inf)
+        return self._count or 1 + (self.move_time > -inf)
 
     def sort(self, addrinfos: list[tuple[int, Any]]) -> list[tuple[int, Any]]:
         """Sort each family's addresses: the current one first, and the latest failure last."""
@@ -93,9 +93,12 @@ class RotatingAddress(Rotation[str], str):
         self._count = max(map(families.count, families), default=0)
         return sorted(addrinfos, key=lambda ip: (families.index(ip[0]), hosts.index(ip[1][0])))
 
-    def record_connection(self, sock: socket.socket, core: ClientCore) -> None:
-        """Record that the client with this core has connected."""
+    def record_connection(self, sock: socket.socket, core: ClientCore, move_time: float) -> None:
+        """Record that the client with this core has connected. It began at this `move_time`."""
         self._cores.add(core)
+        if move_time != self.move_time:  # it must not lead the others back to a failed address
+            core.may_have_moved = True
+            return
         with suppress(OSError):  # the connection has already ended
             self.current = sock.getpeername()[0]
 
