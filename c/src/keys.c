@@ -434,5 +434,5 @@ int kv_store_unregister(kv_store *store, uint64_t lease)
     if (code != KV_LEASE_UNKNOWN)
         return code;
     store->may_have_happened = false;
-    return store_fail(store, KV_OK, "%s", "");
+    return store_succeed(store);
 }

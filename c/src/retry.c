@@ -140,7 +140,7 @@ static int attempt(kv_store *store, struct request *request)
     if (request->is_write && !is_transient(code) && !is_node_failure(code))
         kv_store_require_revision(store, reply->header.revision);
     if (code == KV_OK)
-        return store_fail(store, code, "%s", "");
+        return store_succeed(store);
     request->has_node_error = true;
     return store_fail(store, code, "%s: %s%s", node, error->message,
                       error->reason == KV_REASON_NO_MAJORITY ? "; for details, see kvctl health" : "");
@@ -345,7 +345,7 @@ static int reply_without_events(kv_store *store, struct request *request)
         return store_fail(store, KV_NO_MEMORY, "out of memory; free some, and retry");
     reply->header.cluster_id = store->cluster.id;
     reply->result.kv_watch_result_u.ok.next = request->arguments.watch.position;
-    return store_fail(store, KV_OK, "%s", "");
+    return store_succeed(store);
 }
 
 static int watch(kv_store *store, struct request *request)

@@ -71,6 +71,12 @@ struct kv_store {
 int store_begin(kv_store *store, bool has_pointers);
 int store_fail(kv_store *store, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
+static inline int store_succeed(kv_store *store)
+{
+    store->error[0] = '\0';
+    return KV_OK;
+}
+
 /* Call a procedure with retries until `store->deadline`. The reply is as in kv_store_call.h. */
 int store_call(kv_store *store, unsigned procedure, const void *arguments, void **reply);
 

@@ -1,16 +1,22 @@
-"""Fixtures of the interoperability tests: a builder for C programs, and the compiled torture.x."""
+"""Fixtures of the interoperability tests: C programs, torture.x, and a cluster in memory."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+import kvstore
+from tests.docs.pages import TIMEOUT
 from tests.interop.c_library import CLibrary, build_library
 from tests.interop.c_operations import Operations
 from tests.interop.c_programs import STYLES, CBuilder
 from tests.interop.c_reader import build_driver
 from tests.interop.torture import Torture
+from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.contract.clients.proxy import Proxy
+from tests.support.environment.ports import free_ports
 
 
 @pytest.fixture(scope="session", params=STYLES)
@@ -41,3 +47,23 @@ def driver(library: CLibrary) -> Path:
 def operations(library: CLibrary) -> Operations:
     """Return the program that calls any public function of the C library."""
     return Operations(library)
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def witness(cluster: Cluster) -> Iterator[kvstore.Store]:
+    with kvstore.connect(cluster.servers, timeout=TIMEOUT) as store:
+        yield store
+
+
+@pytest.fixture
+def proxy(cluster: Cluster) -> Iterator[Proxy]:
+    """Yield a proxy in front of the first node."""
+    proxy = Proxy(f"127.0.0.1:{free_ports(1)[0]}", cluster.nodes[0].address, {})
+    yield proxy
+    proxy.stop()

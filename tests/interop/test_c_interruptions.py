@@ -21,7 +21,6 @@ from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import Kvd, within
 from tests.kvstore.contract.clients.engines import restored
 from tests.kvstore.contract.clients.proxy import Call, Proxy
-from tests.support.environment.ports import free_ports
 
 HOUR_MS = 3_600_000
 Changes = list[tuple[bytes, bytes | None, int]]
@@ -30,26 +29,6 @@ Changes = list[tuple[bytes, bytes | None, int]]
 @pytest.fixture(scope="module")
 def driver(library: CLibrary) -> Path:
     return build_driver(library)
-
-
-@pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    with Cluster() as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def witness(cluster: Cluster) -> Iterator[kvstore.Store]:
-    with kvstore.connect(cluster.servers, timeout=TIMEOUT) as store:
-        yield store
-
-
-@pytest.fixture
-def proxy(cluster: Cluster) -> Iterator[Proxy]:
-    """Yield a proxy in front of the first node."""
-    proxy = Proxy(f"127.0.0.1:{free_ports(1)[0]}", cluster.nodes[0].address, {})
-    yield proxy
-    proxy.stop()
 
 
 @pytest.fixture

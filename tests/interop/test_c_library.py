@@ -26,7 +26,6 @@ from tests.interop.c_store import KV_BAD_REPLY, KV_CONFLICT, CStore, Result, bui
 from tests.kvstore.cli.scripted_server import HEADER, item, range_result, serving, status_fields
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.contract.clients.proxy import Proxy
-from tests.support.environment.ports import free_ports
 
 HOUR_MS = 3_600_000
 
@@ -37,29 +36,9 @@ def driver(library: CLibrary) -> Path:
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    with Cluster() as cluster:
-        yield cluster
-
-
-@pytest.fixture
 def client(driver: Path, cluster: Cluster) -> Iterator[CStore]:
     with connect(driver, cluster.servers) as client:
         yield client
-
-
-@pytest.fixture
-def witness(cluster: Cluster) -> Iterator[kvstore.Store]:
-    with kvstore.connect(cluster.servers, timeout=TIMEOUT) as store:
-        yield store
-
-
-@pytest.fixture
-def proxy(cluster: Cluster) -> Iterator[Proxy]:
-    """Yield a proxy in front of the first node."""
-    proxy = Proxy(f"127.0.0.1:{free_ports(1)[0]}", cluster.nodes[0].address, {})
-    yield proxy
-    proxy.stop()
 
 
 @contextmanager
