@@ -102,7 +102,7 @@ def test_commands_print_what_page_shows(reader: Reader) -> None:
                 assert code == 0, (step.command, output)
                 if step.expected_output or not step.command.startswith(("kvctl", "eval")):
                     assert output == step.expected_output, step.command
-                if step.command.endswith("&"):  # a reader types more slowly than the daemon starts
+                if step.command == "sleep 1":  # too short on a busy machine
                     assert terminal.type(WAIT_FOR_DAEMON)[0] == 0
 
 
