@@ -155,6 +155,10 @@ def test_rpcgen_arguments_get_advice(run: Run, words: str, problem: str) -> None
     assert run(words) == (2, "", f"rpcgen-py: unknown {problem}; {advice}\n")
 
 
+def test_advice_keeps_the_options_for_samples(run: Run) -> None:
+    assert "use rpcgen-py compile -a calc.x;" in run("-a -N calc.x").err
+
+
 def test_misspelled_command_gets_suggestion(run: Run) -> None:
     assert "'cal' (did you mean call?); use compile, check" in run("cal localhost calc.x ADD").err
 

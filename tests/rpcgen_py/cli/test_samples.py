@@ -166,6 +166,14 @@ def test_existing_samples_are_kept(run: Run) -> None:
     assert not Path("nowhere").exists()
 
 
+def test_samples_in_a_plain_directory_are_scripts_despite_includes(run: Run) -> None:
+    write({"types.x": "struct part { int id; };"})
+    write({"shop.x": '#include "types.x"\n' + program("part GET(part)")})
+    assert run("compile -a -o gen shop.x") == (0, "", "")
+    words = [sys.executable, "gen/shop_client.py", "--help"]
+    assert subprocess.run(words, capture_output=True, check=False).returncode == 0
+
+
 def test_sample_that_does_not_fit_on_the_disk_is_removed() -> None:
     write({"shop.x": SHOP})
     script = 'ulimit -f 0; exec "$0" -B -m rpcgen_py compile -Ss -o main.py shop.x'
@@ -193,6 +201,7 @@ def test_output_file_names_the_only_sample_or_else_the_module(run: Run) -> None:
         ("-a shop.x -o -", "-o -: samples cannot import that"),
         ("-a shop.x -o my-shop.py", "-o my-shop.py: samples cannot import that"),
         ("-a shop.x -o class.py", "-o class.py: samples cannot import that"),
+        ("-Ss shop.x -o server.c", "-o server.c: give the sample a name that ends in .py"),
         ("-Ss -Sc shop.x", "not allowed with"),
         ("-Ss shop.x other.x", "name one .x file"),
         ("-Ss shop_server.x", "no sample"),
