@@ -170,8 +170,9 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
 
 /*
  * End the store's current watch at once, or else its next one. That returns KV_OK and no changes, but
- * loses none, because `*revision` stays valid (and may still be 0). Other calls are
- * not affected, and a name lookup finishes first. Several requests may end just one watch.
+ * loses none, because `*revision` stays valid (and may still be 0). Other calls are not affected, and a
+ * name lookup finishes first. Several requests may end just one watch. A request also abandons a login or
+ * a reply that is under way, so for a regular tick, use `wait_ms` instead.
  *
  * This is safe in any thread and in a signal handler, as long as nobody closes the store meanwhile. After
  * a fork, it affects only the calling process. For this purpose, a store that watches has an eventfd.

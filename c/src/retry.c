@@ -68,6 +68,12 @@ static struct interruption *interruption_of(kv_store *store, const struct reques
     return request->procedure == KV_WATCH ? &store->interruption : NULL;
 }
 
+/* Return whether kv_store_interrupt has ended a wait of this call. */
+static bool has_request(const kv_store *store, const struct request *request)
+{
+    return request->procedure == KV_WATCH && store->interruption.has_request;
+}
+
 /* Leave time for another attempt, in case this node hangs. */
 static void set_limits(kv_store *store, struct request *request, const struct plan *plan)
 {
@@ -116,7 +122,7 @@ static int attempt(kv_store *store, struct request *request)
     request->reply = NULL;
     int code = send_request(store, request);
     if (code != KV_OK) {
-        if (code == INTERRUPTED || (request->procedure == KV_WATCH && store->interruption.has_request))
+        if (code == INTERRUPTED || has_request(store, request))
             return INTERRUPTED; /* whatever has failed then, it was not the node's fault */
         store->may_have_happened |= request->is_write && connection->may_have_executed;
         /* A member's address came from a node, and another program may listen there now. */
@@ -214,10 +220,15 @@ static int follow_plan(kv_store *store, struct request *request, struct plan *pl
         /* With too little time for each attempt, a busy cluster would work only on retries. */
         if ((code == KV_OK || code == KV_NOT_FOUND) && request->poll_end == 0)
             cluster->latency = MAX(now() - start - store->connection->lookup_time, cluster->latency / 2);
+        /* Attempts that were cut short add up, or regular interrupts would keep a watch at a dead node. */
+        if (code == INTERRUPTED && store->connection->suspended_poll_end == 0 &&
+            (plan->wasted_time += now() - start) >= plan->round_time / 3)
+            code = store_fail(store, KV_UNAVAILABLE, "%s: no reply", cluster->nodes[cluster->current].text);
         if (!is_transient(code) && !is_node_failure(code))
             return code;
 
         size_t node = cluster->current;
+        plan->wasted_time = 0;
         plan->failures[node] = is_node_failure(code) ? MIN(plan->failures[node] + 1, KV_NODES_MAX) : 0;
         plan->attempts[node]++;
         plan->has_tried_member |= node >= cluster->configured_count && !request->reply && code != TLS_FAILED;
@@ -237,7 +248,8 @@ static int follow_plan(kv_store *store, struct request *request, struct plan *pl
         /* If a late retry timed out, the caller could no longer be sure that nothing was written. */
         bool is_rejected = request->is_write && !store->may_have_happened;
         int64_t end = store->deadline - (is_rejected ? MIN(store->timeout / 10, LONGEST_PAUSE) : 0);
-        if (is_in_round ? now() >= end : !begin_round(store, request, plan, end))
+        bool must_end = now() >= end || has_request(store, request);
+        if (is_in_round ? must_end : !begin_round(store, request, plan, end))
             return KV_UNAVAILABLE;
     }
 }
@@ -321,18 +333,22 @@ static int wait_for_events(kv_store *store, struct request *request, int64_t wai
     kv_watch_args arguments = request->arguments.watch; /* attempts change the request's header */
     struct plan plan = first_plan(&store->cluster);
     bool is_resumed = resume_watch(store, &arguments, wait_end, &plan);
+    /* With a timer, one plan lasts for a whole outage, and each dead node would get ever more time. */
+    plan.round_time = MIN(plan.round_time, 2 * first_plan(&store->cluster).round_time);
     /* Watches that take turns drop each other's suspended polls, and so might never get a reply. They
        begin with a poll that no signal suspends. */
     bool must_catch_up = !is_resumed && request->poll_end && now() < store->suspension.catch_up_until;
     int code = KV_OK;
     if (now() < plan.round_start &&
         wait_in_call(interruption, -1, 0, MIN(plan.round_start, wait_end), true) == EINTR)
-        code = INTERRUPTED;
+        code = store_fail(store, KV_UNAVAILABLE, "%s", store->suspension.error); /* the outage goes on */
     else if (!must_catch_up || catch_up(store, request, &plan, &code))
         code = follow_plan(store, request, &plan);
-    bool has_ended_early = code == KV_UNAVAILABLE && (interruption->has_signal || interruption->has_request);
+    plan.round_start = code == KV_UNAVAILABLE ? plan.round_start : 0;
     arguments.position = request->arguments.watch.position;
-    if (code == INTERRUPTED || has_ended_early)
+    bool has_ended_early = code == KV_UNAVAILABLE && (interruption->has_signal || interruption->has_request);
+    /* Whatever the code is, a poll must not stay where the next call would take its reply. */
+    if (code == INTERRUPTED || has_ended_early || store->connection->suspended_poll_end != 0)
         suspend_watch(store, &arguments, &plan);
     return code;
 }

@@ -27,6 +27,7 @@ struct cluster {
 struct plan {
     int64_t round_time, pause, requested_pause;
     int64_t round_start; /* when the pause before this round ends */
+    int64_t wasted_time; /* by attempts at the current node that kv_store_interrupt has cut short */
     bool has_tried_member;
     uint8_t attempts[NODES_MAX]; /* in this round */
     uint8_t failures[NODES_MAX]; /* lasting ones, in a row */
@@ -38,7 +39,9 @@ struct suspension {
     char *arguments; /* encoded; NULL without memory */
     size_t size;
     uint64_t process;
+    int64_t time;
     struct plan plan;
+    char error[TEXT_BYTES]; /* of its last attempt */
     int64_t catch_up_until; /* a while after a poll was dropped, because the next watch was another */
 };
 
@@ -82,7 +85,7 @@ int store_call(kv_store *store, unsigned procedure, const void *arguments, void 
 
 void suspend_watch(kv_store *store, const kv_watch_args *arguments, const struct plan *plan);
 
-/* Restore the suspended watch and its plan, if it's the same and ends in time. Otherwise, drop it. */
+/* Restore the suspended watch and its plan, if it's the same and still of use. Otherwise, drop it. */
 bool resume_watch(kv_store *store, const kv_watch_args *arguments, int64_t poll_end, struct plan *plan);
 
 /* Call the node of an open connection once, with the store's part of the header. */

@@ -7,6 +7,7 @@
 #include "store.h"
 
 #define WAIT_TOLERANCE (50 * MILLISECOND) /* a caller that waits for a fixed time rounds the rest anew */
+#define LONGEST_GAP SECOND /* after which a reply that is waiting may lack too many later changes */
 #define CATCH_UP_PERIOD (10 * SECOND)
 
 /* Encode all that decides the reply to a watch, except for how long it waits. NULL means no memory. */
@@ -36,6 +37,8 @@ void suspend_watch(kv_store *store, const kv_watch_args *arguments, const struct
     suspension->arguments = encode_watch(store, *arguments, &suspension->size);
     suspension->plan = *plan;
     suspension->process = process_identity();
+    suspension->time = now();
+    strcpy(suspension->error, store->error);
     suspension->is_active = true;
     if (store->connection->suspended_poll_end != 0)
         swap_connections(store);
@@ -51,6 +54,13 @@ static bool is_same_watch(const kv_store *store, const kv_watch_args *arguments)
     return is_same;
 }
 
+static bool has_old_reply(const kv_store *store)
+{
+    const struct connection *spare = store->spare_connection;
+    return spare->suspended_poll_end != 0 && now() > store->suspension.time + LONGEST_GAP &&
+           wait_in_call(NULL, spare->fd, POLLIN, 0, false) == 0;
+}
+
 bool resume_watch(kv_store *store, const kv_watch_args *arguments, int64_t poll_end, struct plan *plan)
 {
     struct suspension *suspension = &store->suspension;
@@ -58,7 +68,7 @@ bool resume_watch(kv_store *store, const kv_watch_args *arguments, int64_t poll_
         return false;
     struct connection *spare = store->spare_connection;
     bool can_resume = suspension->process == process_identity() && is_same_watch(store, arguments) &&
-                      spare->suspended_poll_end <= poll_end + WAIT_TOLERANCE;
+                      spare->suspended_poll_end <= poll_end + WAIT_TOLERANCE && !has_old_reply(store);
     free(suspension->arguments);
     suspension->arguments = NULL;
     suspension->is_active = false;

@@ -67,7 +67,9 @@ class CStore:
 
 def build_driver(library: CLibrary) -> Path:
     source = SOURCES / "store_driver.c"
-    return library.link("store_driver", source, "-pthread", "-Wl,--wrap=getaddrinfo")
+    return library.link(
+        "store_driver", source, "-pthread", "-Wl,--wrap=getaddrinfo,--wrap=clock_gettime"
+    )
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import Kvd, within
 from tests.kvstore.contract.clients.engines import restored
 from tests.kvstore.contract.clients.proxy import Call, Proxy
+from tests.support.environment.ports import free_ports
 
 HOUR_MS = 3_600_000
 Changes = list[tuple[bytes, bytes | None, int]]
@@ -113,6 +114,37 @@ def test_watch_without_a_wait_sees_all_earlier_changes(
     assert put(witness) == next_changes(client)  # and not the first one again
 
 
+def test_watch_after_a_long_gap_sees_all_earlier_changes(
+    client: CStore, proxy: Proxy, witness: kvstore.Store
+) -> None:
+    client.call("timer", 2)
+    assert watch(client) == Result()
+    assert within(TIMEOUT, lambda: long_polls(proxy))
+    changes = put(witness)
+    assert within(TIMEOUT, lambda: long_polls(proxy)[0].is_answered)
+    changes += put(witness)
+    client.call("pause-at", 1)
+    assert next_changes(client) == changes
+
+
+def test_no_other_call_takes_the_reply_of_a_suspended_poll(
+    driver: Path, cluster: Cluster, witness: kvstore.Store
+) -> None:
+    """The process is stopped beyond its timeout, at each step of the call that resumes the poll."""
+    for step in range(1, 16):
+        with connect(driver, cluster.servers) as client:
+            client.call("watch-after", put(witness)[0][2])
+            client.call("timer", 2)
+            assert watch(client) == Result()
+            client.call("timer", 0)
+            changes, other_changes = put(witness), put(witness, b"other")
+            client.call("pause-at", step)
+            assert watch(client).items in ([], changes)
+            client.call("pause-at", 0)
+            client.call("watch-after", changes[0][2] - 1)
+            assert watch(client, b"other").items == other_changes
+
+
 def test_watches_that_take_turns_get_only_their_own_changes(
     client: CStore, proxy: Proxy, witness: kvstore.Store
 ) -> None:
@@ -155,10 +187,36 @@ def test_signal_ends_a_watch_in_an_outage(
         client.call("watch-after", revision)
         client.call("timer", 2)
         start_time = time.monotonic()
-        codes = {watch(client).code for _ in range(100)}
-        assert within(TIMEOUT, lambda: kv.KV_UNAVAILABLE in codes or watch(client).code)
-        assert codes <= {kv.KV_OK, kv.KV_UNAVAILABLE}
+        assert within(TIMEOUT, lambda: watch(client).code) == kv.KV_UNAVAILABLE
+        results = [watch(client) for _ in range(100)]
+        # Only while a poll is on its way to a node can it seem that nothing has changed.
+        failures = [result for result in results if result != Result()]
+        assert {result.code for result in failures} <= {kv.KV_UNAVAILABLE}
+        assert all("no quorum" in result.error for result in failures)
         assert len(proxy.received("KV_WATCH")) <= 8 + 4 * (time.monotonic() - start_time)
+
+
+@pytest.mark.parametrize("revision", [0, 1])
+def test_signals_never_make_an_outage_look_healthy(driver: Path, revision: int) -> None:
+    with connect(driver, f"127.0.0.1:{free_ports(1)[0]}", timeout_ms=HOUR_MS) as client:
+        client.call("watch-after", revision)
+        client.call("timer", 2)
+        (result,) = {watch(client) for _ in range(50)}
+    assert result.code == kv.KV_UNAVAILABLE
+    assert "Connection refused" in result.error
+
+
+def test_signals_keep_attempts_short_in_a_long_outage(driver: Path, proxy: Proxy) -> None:
+    """Each round would otherwise double the time that a hung node gets."""
+    proxy.stop()
+    with connect(driver, proxy.address, timeout_ms=HOUR_MS) as client:
+        client.call("timer", 2)
+        for _ in range(8):
+            client.call("pause-at", 1)  # which skips the pause before the next round
+            assert watch(client).code == kv.KV_UNAVAILABLE
+        proxy.start()
+        assert within(TIMEOUT, lambda: watch(client) == Result())
+    assert proxy.received("KV_STATUS")[0].header.deadline_ms <= 3000
 
 
 @pytest.mark.slow
@@ -227,6 +285,21 @@ def test_interrupt_ends_a_watch_in_an_outage(driver: Path, fault: str, revision:
             stack.enter_context(server.accept()[0]).sendall(b"\x80\0\1\0")
         time.sleep(0.05)  # only so that the watch has usually begun
         assert interrupt_watch(client) == Result()
+
+
+def test_regular_interrupts_do_not_keep_a_watch_at_a_hung_node(
+    driver: Path, cluster: Cluster, proxy: Proxy, witness: kvstore.Store
+) -> None:
+    def watch_briefly() -> Changes:
+        client.send("watch", b"k", 0, HOUR_MS)
+        time.sleep(0.2)
+        return interrupt_watch(client).items
+
+    proxy.hang()
+    changes = put(witness)
+    with connect(driver, f"{proxy.address},{cluster.nodes[1].address}") as client:
+        client.call("watch-after", changes[0][2] - 1)
+        assert within(TIMEOUT, watch_briefly) == changes
 
 
 def test_parent_and_child_have_their_own_watches_and_interrupts(

@@ -43,6 +43,20 @@ pid_t getpid(void)
     return fixed_pid ? fixed_pid : syscall(SYS_getpid);
 }
 
+static unsigned long readings_until_pause;
+static time_t paused_seconds;
+
+/* Let an hour pass before one reading of the clock, as if the process had been stopped there. */
+int __real_clock_gettime(clockid_t clock, struct timespec *time);
+int __wrap_clock_gettime(clockid_t clock, struct timespec *time)
+{
+    if (readings_until_pause != 0 && --readings_until_pause == 0)
+        paused_seconds += 3600;
+    int result = __real_clock_gettime(clock, time);
+    time->tv_sec += paused_seconds;
+    return result;
+}
+
 typedef int resolver(const char *, const char *, const struct addrinfo *, struct addrinfo **);
 resolver __real_getaddrinfo, __wrap_getaddrinfo;
 
@@ -304,6 +318,8 @@ static void prepare(const char *command, uint64_t number)
         kv_store_interrupt(store);
     } else if (IS("start-interrupter")) {
         start_interrupter();
+    } else if (IS("pause-at")) {
+        readings_until_pause = number;
     } else if (IS("fork")) {
         hand_over_to_child();
     } else if (IS("end-child")) {
