@@ -100,8 +100,9 @@ def test_shorter_wait_is_not_prolonged_by_a_suspended_poll(client: CStore, proxy
     client.call("timer", 2)
     assert watch(client) == Result()
     client.call("timer", 0)
+    (suspended_poll,) = within(TIMEOUT, lambda: long_polls(proxy))
     assert watch(client, wait_ms=1) == Result()
-    assert not long_polls(proxy) or not long_polls(proxy)[0].is_answered
+    assert not suspended_poll.is_answered
 
 
 def test_watch_without_a_wait_sees_all_earlier_changes(
