@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import kvstore
 from kvstore._generated import admin, kv
@@ -18,9 +19,12 @@ from kvstore.client.admin import Admin
 from kvstore.errors import InvalidRequestError, NodeFailedError, NodeUnreachableError
 from rpcgen_py import Server
 from rpcgen_py.runtime.programs.program import GeneratedServer
+from rpcgen_py.runtime.transport.client import dialer
 from rpcgen_py.runtime.wire.address import Address, FoundAddress
+from tests.kvstore.bad_certificates import node_certificates
 from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer, error, item, serving
 from tests.kvstore.client.fake_cluster import Cluster
+from tests.support.environment.certificates import authority
 from tests.support.environment.host_names import HOSTS, NAME, resolver
 from tests.support.environment.network_namespaces import run_in_process
 from tests.support.environment.ports import free_ports
@@ -89,6 +93,30 @@ def test_each_failed_node_is_tried_once(
     with connect(f"{NAME}:{port}", timeout=30) as store, pytest.raises(NodeFailedError):
         store.get("k")
     assert [len(node.faults) for node in cluster.nodes] == [1, 1, 1]
+
+
+def test_waiting_tasks_do_not_repeat_a_failed_handshake(
+    cluster: Cluster, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for node, fault in zip(cluster.nodes, ("expired", "expired", "good"), strict=True):
+        cluster.stop(node)
+        node.tls = node_certificates()[fault]
+        cluster.start(node)
+    hosts, start_tls = [], dialer.start_tls
+
+    def record_handshake(waiter: Any, sock: socket.socket, *arguments: Any) -> Any:
+        if type(waiter).__name__ == "AsyncWaiter":  # not the thread that asks for the members
+            hosts.append(sock.getpeername()[0])
+        return start_tls(waiter, sock, *arguments)
+
+    async def get_many() -> None:
+        tls = replace(authority().client, server_name="localhost")
+        async with kvstore.connect_async(f"{NAME}:{port}", tls=tls, timeout=30) as store:
+            await asyncio.gather(*[store.get(f"k{number}") for number in range(30)])
+
+    monkeypatch.setattr(dialer, "start_tls", record_handshake)
+    asyncio.run(get_many())
+    assert hosts == [*HOSTS]
 
 
 def test_clients_leave_node_that_rpcbind_names(
