@@ -81,7 +81,7 @@ class FoundAddress(str):
 
 
 def split_addresses(addresses: object) -> list[Address | str]:
-    """Return the different addresses or hosts in a sequence, or in a string with commas.
+    """Return the addresses or hosts in a sequence, or in a string with commas.
 
     Raises TypeError and ValueError.
     """
@@ -91,7 +91,7 @@ def split_addresses(addresses: object) -> list[Address | str]:
         if not isinstance(item, str | Address):
             raise TypeError(f'expected a host, such as "host:4000", or a list: {addresses!r:.60}')
         parts += re.findall(_LISTED, item) if isinstance(item, str) and "," in item else [item]
-    if not 0 < len(parts := [*dict.fromkeys(parts)]) <= MAX_SERVERS:
+    if not 0 < len(parts) <= MAX_SERVERS:
         raise ValueError(f"{len(parts)} addresses: pass at least 1, and at most {MAX_SERVERS}")
     if len(parts) > 1 and (port := next(filter(str.isdecimal, map(str, parts)), None)):
         raise ValueError(f"{port!r}: the host is missing; write each address as HOST:PORT")

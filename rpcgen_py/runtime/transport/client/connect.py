@@ -101,7 +101,8 @@ def connect(
     to reconnect, wait until the server replies to procedure 0 of `program`, or until they time out.
 
     `sock` is a connected TCP, UDP or Unix socket to use. `close` closes it. If the connection is
-    lost, the client reconnects to `address`; without one, later calls raise `ConnectError`.
+    lost, the client reconnects to `address`; without one, later calls raise `ConnectError`. It
+    can't be combined with several addresses.
 
     Set `record_marking` to "lenient" for instruments that never mark the last fragment of a reply
     (RFC 5531 §11). A reply then also counts as complete once it holds a whole result.

@@ -28,8 +28,6 @@ from rpcgen_py.runtime.errors import (
 )
 from rpcgen_py.runtime.transport.client.on_connect import NO_REPLY_ERRORS, OnConnect
 from rpcgen_py.runtime.transport.client.server_address import ServerAddress, halfway_to
-from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
-from rpcgen_py.runtime.transport.sockets.address_rotation import answer_deadline
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import connect_with
 from rpcgen_py.runtime.transport.sockets.system import reason_of
 from rpcgen_py.runtime.transport.sockets.tls import start_tls
@@ -57,6 +55,9 @@ _MAX_READY_PAUSE: Final = 1.0
 
 _PROBE_TIMEOUT: Final = 3.0
 """Longest wait for the reply to a probe of the only server. A proxy may stay silent for ever."""
+
+_TURN_SECONDS: Final = (2.0, 4.0, 8.0, 16.0)
+"""Time for a server of a list to answer, by how often it has run out of time. The last repeats."""
 
 _WRONG_SERVER_ERRORS: Final = (BadReplyError, ProgramUnavailableError, ProgramMismatchError)
 """Replies to a probe of the client's own program after which it skips a server of a list."""
@@ -109,14 +110,16 @@ async def keep_trying(attempt: Callable[[], Awaitable[R]], deadline: float, wait
 def expecting_reply(server: object, *useless: type[RpcError]) -> Iterator[None]:
     """Raise `ConnectError` if the probe in the block gets no reply, or one that is `useless`.
 
-    Any other RPC error is a reply.
+    Any other RPC error is a reply. Only a list has `useless` ones. Its user has not asked for a
+    probe, so the error says which call has failed.
     """
     try:
         yield
     except ConnectError:
         raise
     except NO_REPLY_ERRORS as error:
-        raise ConnectError(f"not ready: {error.reason}", server=server) from error
+        problem = "no reply to procedure 0" if useless else "not ready"
+        raise ConnectError(f"{problem}: {error.reason}", server=server) from error
     except RpcError as error:
         if isinstance(error, useless):
             raise ConnectError(error.reason, server=server) from error
@@ -164,6 +167,9 @@ class Dialer:
         self._waiter = waiter_class(settings.core)
         self.server = ServerAddress(settings, self._waiter)
         self._connection_class = connection_class
+        # The search through a list outlives a call, whose timeout may be too short for all of it.
+        self._timeouts: dict[int, int] = {}  # for each server that was tried, by its index
+        self._answered: set[Address] = set()  # those that need no further probe
 
     async def connect(
         self,
@@ -177,51 +183,63 @@ class Dialer:
         `open_link` prepares a link to `server`, and has at most `seconds` in each attempt.
         `run_on_connect` is called only if the user has set that option.
         """
-        find_and_open = self._open_any if self.server.has_others else self._find_and_open
+
+        async def finish(end: float) -> None:
+            if run_on_connect is not None and self.settings.on_connect is not None:
+                await run_on_connect(self.settings.on_connect, end)
+                self.settings.on_connect.has_succeeded = True
 
         async def attempt() -> None:
+            end = min(deadline, monotonic() + seconds)
             try:
-                await find_and_open(open_link, min(deadline, monotonic() + seconds))
-                if run_on_connect is not None and self.settings.on_connect is not None:
-                    await run_on_connect(self.settings.on_connect, deadline)
-                    self.settings.on_connect.has_succeeded = True
+                if self.server.has_others:
+                    await self._open_any(open_link, finish, end)
+                else:
+                    await self._find_and_open(open_link, halfway_to(end), end)
+                    await finish(deadline)
             except ConnectError as error:
                 self.settings.core.check_open()  # `close` may be the reason
                 self.server.add_advice(error)
-                self.server.move_on()  # in case `on_connect` has failed
                 self.failure = copy(error)
                 raise
-            self.failure = None
+            self.failure, self._timeouts, self._answered = None, {}, set()
 
         if self.settings.wait_for_ready:
             await keep_trying(attempt, deadline, self._waiter)
         else:
             await attempt()
 
-    async def _open_any(self, open_link: Step, deadline: float) -> None:
-        """Open a link to the first server of the list that answers.
+    async def _open_any(self, open_link: Step, finish: Step, deadline: float) -> None:
+        """Open a link to the first server of the list that answers, and `finish` it there.
 
-        One that runs out of time may only be slow, so it gets another turn after all the others.
+        One that runs out of time may only be slow, so it gets a longer turn after all the others.
+        No turn begins after `deadline`, so the next search begins with the server that is due.
         """
         server, targets = self.server, self.settings.targets
         errors: dict[int, RpcError] = {}  # without tracebacks, as in `failure`
         queue = server.rotation.order(range(len(targets)))
-        while queue and (len(errors) < len(targets) or monotonic() < deadline):
+        while queue and (not errors or monotonic() < deadline):
             index = queue.pop(0)
             errors.setdefault(index, ConnectError("timed out", server=targets[index].address))
             self.failure = self._summarize(errors)
-            has_untried = len(errors) < len(targets)
-            limit = halfway_to(deadline) if has_untried else monotonic() + DEFAULT_TIMEOUT
-            end = min(limit, answer_deadline(deadline, len(targets), has_untried=has_untried))
+            timeouts, is_open = self._timeouts.setdefault(index, 0), False
+            share = halfway_to(deadline) if len(self._timeouts) < len(targets) else deadline
+            end = min(share, monotonic() + _TURN_SECONDS[: timeouts + 1][-1])
             try:
                 await server.select(index, end)
-                return await self._find_and_open(open_link, end)
+                # A silent port may be slow or outdated, so every other turn saves time for rpcbind.
+                await self._find_and_open(open_link, end if timeouts % 2 else halfway_to(end), end)
+                is_open = True
+                return await finish(share)
             except RpcError as error:
+                server.move_on()
+                if is_open and not is_temporary(error):
+                    raise  # the server replies, and the error is that of `on_connect` itself
                 self.settings.core.check_open()
                 server.add_advice(error)
                 errors[index] = copy(error)
-            server.move_on()
             if monotonic() >= end:
+                self._timeouts[index] = timeouts + 1
                 queue = server.rotation.order(range(len(targets)))
         raise self._summarize(errors)
 
@@ -231,16 +249,18 @@ class Dialer:
         kind = TlsError if (all if self.settings.wait_for_ready else any)(is_tls) else ConnectError
         return kind("no server is available" + "".join(f" ({e})" for e in errors.values()))
 
-    async def _find_and_open(self, open_link: Step, deadline: float) -> None:
+    async def _find_and_open(self, open_link: Step, lookup_time: float, deadline: float) -> None:
+        """Open a link. If rpcbind has named the port, ask it again by `lookup_time`."""
         if self.server.locate_again is not None:
             with suppress(ConnectError):
-                return await self._probe_and_open(open_link, halfway_to(deadline))
+                return await self._probe_and_open(open_link, lookup_time)
             await self.server.ask_rpcbind(deadline)
         return await self._probe_and_open(open_link, deadline)
 
     async def _probe_and_open(self, open_link: Step, deadline: float) -> None:
         settings, address, has_others = self.settings, self.server.current, self.server.has_others
-        if (settings.wait_for_ready or has_others) and not settings.sockets.has_user_socket:
+        needs_probe = address not in self._answered if has_others else settings.wait_for_ready
+        if needs_probe and not settings.sockets.has_user_socket:
             probe_settings = settings.for_probe(address, self.server.tls_host, deadline)
             probe = self.probe = self._connection_class(probe_settings)
             useless = _WRONG_SERVER_ERRORS if settings.program else (BadReplyError,)
@@ -253,6 +273,7 @@ class Dialer:
             finally:
                 self.probe = None
                 await result_of(probe.close())
+            self._answered.add(address)
         await open_link(deadline)
 
     async def open_stream(self, deadline: float) -> tuple[socket.socket, TlsSession | None]:

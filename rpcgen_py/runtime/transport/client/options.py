@@ -71,7 +71,7 @@ def target_for(address: Address | str) -> Target:
 def _targets_and_sockets(
     address: object, source_port: SourcePort, sock: socket.socket | None
 ) -> tuple[tuple[Target, ...], ClientSockets]:
-    """Return the servers and the client's sockets, for the arguments of `connect`.
+    """Return the different servers and the client's sockets, for the arguments of `connect`.
 
     Raises TypeError and ValueError for invalid arguments.
     """
@@ -81,6 +81,8 @@ def _targets_and_sockets(
     if addresses is None:
         raise ValueError("connect: nothing to connect to; pass an address or a connected socket")
     targets = tuple(dict.fromkeys(map(target_for, split_addresses(addresses))))
+    if sock is not None and len(targets) > 1:
+        raise ValueError("sock: a socket leads to one server; pass only that server's address")
     for server, *_ in targets:
         if source_port and server.transport == "unix":
             raise ValueError(f"{server}: a Unix socket has no source port")

@@ -67,8 +67,10 @@ class ServerAddress:
         self.has_others = len(settings.targets) > 1
         self._targets = [*settings.targets]
         self.rotation = Rotation[int]()  # of the indexes of `settings.targets`
-        # Otherwise the probe or `on_connect` shows that a server of the list has the program.
-        self._may_lack_program = not (settings.program or settings.on_connect)
+        if self.has_others and (settings.program or settings.on_connect):
+            # These show that the server is a right one, so a call of a further program can't cost
+            # the link. Without them, any program that a server lacks may be the client's own.
+            settings.core.own_program = settings.probe.program
         self.addrinfo: AddrInfo | None = None  # None until `resolve`
         self._candidates: list[AddrInfo] = []  # several addresses, until the first call chooses one
         self._core = settings.core
@@ -107,9 +109,7 @@ class ServerAddress:
     async def follow(self, deadline: float) -> bool:
         """Look for the server, and return whether the next call needs a new link to reach it."""
         self._core.may_have_moved = False
-        if self.has_others:
-            return self._may_lack_program
-        return await self.ask_rpcbind(deadline) or self._sockets.rotation is not None
+        return self.has_others or await self.ask_rpcbind(deadline) or bool(self._sockets.rotation)
 
     async def select(self, index: int, deadline: float) -> None:
         """Make a server of the list `current`. Raises `RpcError` if rpcbind can't name its port."""

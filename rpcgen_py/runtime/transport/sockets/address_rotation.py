@@ -21,15 +21,8 @@ if TYPE_CHECKING:
 
 S = TypeVar("S")
 
-_MIN_ANSWER_SECONDS: Final = 2.0
-"""Seconds for a server's first answer while others are untried, and the minimum after that."""
-
-
-def answer_deadline(deadline: float, count: int, *, has_untried: bool) -> float:
-    """Return when to give up on one of `count` servers, so that the others have time too."""
-    now = monotonic()
-    share = 0.0 if has_untried else (deadline - now) / max(count, 1)
-    return min(deadline, now + max(share, _MIN_ANSWER_SECONDS))
+_MIN_HANDSHAKE_SECONDS: Final = 2.0
+"""Seconds for a TLS handshake while other addresses are untried, and the minimum after that."""
 
 
 class Rotation(Generic[S]):
@@ -106,4 +99,6 @@ class RotatingAddress(Rotation[str], str):
         """Return when to give up on a TLS handshake, so that the other addresses have time too."""
         times = [*self._failure_times.values()]  # a copy, because other threads may add to it
         has_untried = sum(time > -inf for time in times) + 1 < self._count  # + 1: the current one
-        return answer_deadline(deadline, self._count, has_untried=has_untried)
+        now = monotonic()
+        share = 0.0 if has_untried else (deadline - now) / max(self._count, 1)
+        return min(deadline, now + max(share, _MIN_HANDSHAKE_SECONDS))

@@ -120,6 +120,7 @@ def test_listed_hosts_are_looked_up(add: Add, program: int) -> None:
     hosts, options = "no..name,localhost:1,localhost", {"program": program}
     with calculator("127.0.0.1:0", program=program, tls=for_name) as server, Registration(server):
         assert add(hosts, tls=authority().client, **options) == 8
+        assert add("localhost,tcp://localhost", tls=authority().client, **options) == 8
     with pytest.raises(ConnectError, match=r"'no\.\.name'.*localhost:1: .*not registered"):
         add(hosts, **options)
 

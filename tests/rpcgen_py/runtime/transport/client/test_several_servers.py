@@ -6,8 +6,9 @@ import asyncio
 import os
 import signal
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -21,11 +22,13 @@ from rpcgen_py.errors import (
     ConnectError,
     ConnectionClosedError,
     ConnectionLostError,
+    NotSentError,
     ProgramUnavailableError,
     ReplyTimeout,
     TlsError,
 )
-from rpcgen_py.runtime.wire.address import MAX_SERVERS, split_addresses
+from rpcgen_py.runtime.transport.client.dialer import Dialer
+from rpcgen_py.runtime.wire.address import MAX_SERVERS, FoundAddress, parse_address, split_addresses
 from sunrpc_calc._generated.calc import CALC_V1, CALC_V1AsyncClient, operands
 from sunrpc_calc.service import Calculator1
 from tests.calc.servers import RunningServer, running
@@ -41,8 +44,11 @@ from tests.rpcgen_py.runtime.transport.harness import (
     wait_until,
 )
 from tests.rpcgen_py.runtime.transport.service import ECHO, HOLD, TEST_V1, Service, echo_of
+from tests.rpcgen_py.runtime.wire.messages import PROG_UNAVAIL, accepted, record
 from tests.support.environment.certificates import authority
 from tests.support.environment.ports import free_ports, unconnectable_address
+
+SHORT_TIMEOUT = 0.2
 
 
 @pytest.fixture
@@ -67,6 +73,34 @@ def paused(server: RunningServer) -> Iterator[None]:
         yield
     finally:
         server.process.send_signal(signal.SIGCONT)
+
+
+def answering(reply_to: Callable[[bytes], bytes]) -> Any:
+    """Return a `fake_server` that sends `reply_to(call)` for each call."""
+
+    def serve(sock: socket.socket) -> None:
+        while True:
+            sock.sendall(reply_to(receive_call(sock)))
+
+    return fake_server(serve)
+
+
+def number_of(call: bytes) -> int:
+    return int.from_bytes(call[20:24])
+
+
+def echo_slowly(call: bytes) -> bytes:
+    """Reply after more than half of `SHORT_TIMEOUT`, and never to HOLD."""
+    time.sleep(0.55 * SHORT_TIMEOUT)
+    return b"" if number_of(call) == HOLD.number else echo_of(call)
+
+
+def recovers(client: Any) -> bool:
+    """Return whether one of several calls succeeds within `SHORT_TIMEOUT`."""
+    for _ in range(20):
+        with suppress(NotSentError, ReplyTimeout):
+            return invoke(client, ECHO, b"x", SHORT_TIMEOUT) == b"x"
+    return False
 
 
 def address_of(server: RunningServer) -> str:
@@ -96,7 +130,7 @@ class Peers(Hook):
     [
         ("a:1,b:2", ["a:1", "b:2"]),
         (" a:1 , [::1]:2, c,", ["a:1", "[::1]:2", "c"]),
-        (("a:1", "b:2,c:3", "a:1"), ["a:1", "b:2", "c:3"]),
+        (("a:1", "b:2,c:3", "a:1"), ["a:1", "b:2", "c:3", "a:1"]),
         ("unix:///run/a,b:1, c ", ["unix:///run/a,b:1, c "]),
         ("a:1, unix://@x,y, unix:///z,tcp://b", ["a:1", "unix://@x,y", "unix:///z", "tcp://b"]),
         ([Address("unix", path="/a,tcp://b")], [Address("unix", path="/a,tcp://b")]),
@@ -276,6 +310,177 @@ async def test_cancelled_call_leaves_paused_server() -> None:
                 assert await asyncio.gather(*calls) == [*range(1, 21)]
 
 
+async def test_calls_that_are_cancelled_early_leave_paused_server() -> None:
+    with running() as first, hosting(Calculator1()) as second:
+        async with CALC_V1AsyncClient([address_of(first), second]) as client:
+            with paused(first):
+                for _ in range(10):
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(client.ADD(operands(1, 1)), 0.05)
+                assert await client.ADD(operands(1, 1)) == 2
+
+
+async def test_reply_ends_the_silence_of_cancelled_calls() -> None:
+    logins: list[object] = []
+    with harness.serving(kind="asyncio") as (_, _, first), hosting(Service()) as second:
+        async with connect_async([first, second], on_connect=logins.append) as client:
+            for _ in range(3):
+                call = asyncio.create_task(client.call(HOLD, HOLD.pack_args(b"")))
+                await asyncio.sleep(0)
+                call.cancel()
+                await asyncio.sleep(0.15)
+                await client.call(ECHO, ECHO.pack_args(b""))
+    assert len(logins) == 1
+
+
+@pytest.mark.parametrize(
+    ("method", "options"), [("send", {}), ("submit", {}), ("submit", {"max_pending": 2})]
+)
+def test_server_without_room_for_calls_is_left(method: str, options: Any, tmp_path: Path) -> None:
+    """Over a Unix socket, a small call is sent whole or not at all."""
+    spare, first = Service(), f"unix://{tmp_path}/s"
+    with hosting(spare) as second, socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{tmp_path}/s")
+        listener.listen()
+
+        def answer_probe() -> None:
+            with listener.accept()[0] as sock:
+                sock.sendall(echo_of(receive_call(sock)))
+
+        in_thread(answer_probe)
+        with rpcgen_py.connect([first, second], **options) as client:
+            client.timeout, futures = SHORT_TIMEOUT, []
+            with pytest.raises(NotSentError, match=r"no more calls|already in progress"):
+                futures.extend(getattr(client, method)(ECHO, b"lost") for _ in range(100_000))
+            invoke(client, ECHO, b"next", timeout=10)
+    assert spare.seen == [b"next"]
+
+
+def test_server_that_has_made_room_again_is_kept() -> None:
+    with (
+        harness.serving() as (_, service, first),
+        hosting(Service()) as second,
+        rpcgen_py.connect([first, second], max_pending=1) as client,
+    ):
+        future = client.submit(HOLD, b"held")
+        with pytest.raises(NotSentError):
+            invoke(client, ECHO, timeout=0.05)
+        service.release_all()
+        future.result()
+        invoke(client, ECHO, b"next")
+    assert service.seen == [b"held", b"next"]
+
+
+@pytest.mark.parametrize("case", ["plain", "rpcbind", "on_connect", "hung"])
+def test_calls_with_little_time_to_spare_recover(connect: Connecting, case: str) -> None:
+    """No call has the time for two replies, such as the probe's and its own."""
+
+    def found(address: str) -> FoundAddress:
+        return FoundAddress(parse_address(address), "127.0.0.1", lambda **_: address)
+
+    def log_in(connection: Any) -> Any:
+        return connection.call(ECHO, ECHO.pack_args(b""))
+
+    with (
+        answering(echo_slowly) as first,
+        answering(echo_slowly) as second,
+        silent_address() as hung,
+    ):
+        servers = [first, hung if case == "hung" else second]
+        with connect(
+            [*map(found, servers)] if case == "rpcbind" else servers,
+            on_connect=log_in if case == "on_connect" else None,
+        ) as client:
+            with pytest.raises(ReplyTimeout):
+                invoke(client, HOLD, timeout=SHORT_TIMEOUT)
+            assert recovers(client)
+
+
+@pytest.mark.parametrize("fault", ["hangs", "closes"])
+def test_server_that_fails_on_connect_is_skipped(connect: Connecting, fault: str) -> None:
+    def serve_only_probes(sock: socket.socket) -> None:
+        if number_of(call := receive_call(sock)) == 0:
+            sock.sendall(echo_of(call))
+        elif fault == "closes":
+            sock.close()
+
+    def log_in(connection: Any) -> Any:
+        return connection.call(ECHO, ECHO.pack_args(b"login"))
+
+    spare = Service()
+    with (
+        fake_server(serve_only_probes) as first,
+        hosting(spare) as second,
+        connect([first, second], on_connect=log_in, timeout=2),
+    ):
+        assert spare.seen == [b"login"]
+
+
+def test_own_error_of_on_connect_is_final(connect: Connecting) -> None:
+    with (
+        hosting(Service()) as first,
+        hosting(Calculator1()) as second,
+        pytest.raises(ProgramUnavailableError, match=str(first)),
+        connect([first, second], on_connect=add),
+    ):
+        pass
+
+
+def test_server_that_withdraws_the_program_is_left(connect: Connecting) -> None:
+    def withdraw_after_probe(call: bytes) -> bytes:
+        unavailable = record(accepted(PROG_UNAVAIL, xid=int.from_bytes(call[:4])))
+        return unavailable if number_of(call) else echo_of(call)
+
+    with (
+        answering(withdraw_after_probe) as first,
+        hosting(Service()) as second,
+        connect([first, second], program=TEST_V1) as client,
+    ):
+        with pytest.raises(ProgramUnavailableError):
+            invoke(client, ECHO)
+        assert is_reachable(client)
+
+
+def test_error_names_procedure_0(connect: Connecting, closed: str) -> None:
+    with (
+        fake_server(lambda sock: (receive_call(sock), sock.close())) as first,
+        pytest.raises(ConnectError, match=f"{first}: no reply to procedure 0"),
+        connect([first, closed]),
+    ):
+        pass
+
+
+def test_turns_of_a_hung_server_double(closed: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    turns: list[int] = []
+
+    async def hang(self: Dialer, *arguments: Any) -> None:
+        end = arguments[-1]
+        if str(self.server.current) != closed:
+            turns.append(round(end - clock[0]))
+            clock[0] = end
+        if len(turns) < 5:
+            raise ConnectError("timed out")
+
+    clock = [time.monotonic()]
+    monkeypatch.setattr(f"{Dialer.__module__}.monotonic", lambda: clock[0])
+    monkeypatch.setattr(Dialer, "_find_and_open", hang)
+    rpcgen_py.connect(["127.0.0.1:1", closed], wait_for_ready=True, timeout=600).close()
+    assert turns == [2, 4, 8, 16, 16]
+
+
+@pytest.mark.parametrize("function", [rpcgen_py.connect, connect_async])
+def test_socket_is_refused_with_several_addresses(function: Any, closed: str) -> None:
+    with socket.socket() as sock, pytest.raises(ValueError, match=r"sock: .* one server"):
+        function(["unix:///missing", closed], sock=sock, tls=True)
+
+
+def test_socket_may_come_with_a_list_of_one_server(connect: Connecting) -> None:
+    with hosting(Service()) as address:
+        sock = socket.create_connection((address.host, address.port))
+        with connect([address, str(address)], sock=sock) as client:
+            assert is_reachable(client)
+
+
 def test_lost_call_is_not_resent(connect: Connecting) -> None:
     spare = Service()
     with (
@@ -341,16 +546,16 @@ def test_wait_for_ready_outlasts_one_tls_error(connect: Connecting, closed: str)
 
 
 def test_close_ends_the_search(connect: Connecting) -> None:
-    accepted = []
+    sockets = []
     with (
-        fake_server(accepted.append) as hung,
+        fake_server(sockets.append) as hung,
         harness.serving() as (_, _, first),
         connect([first, hung], timeout=inf) as client,
     ):
         with pytest.raises(ReplyTimeout):
             invoke(client, HOLD, timeout=0.1)
         call = in_thread(lambda: invoke(client, ECHO))
-        wait_until(lambda: accepted)
+        wait_until(lambda: sockets)
         client.close()
         with pytest.raises(ConnectionClosedError):
             call.result(harness.STEP_TIMEOUT)
