@@ -579,6 +579,7 @@ def test_forked_child_fails_over_alone() -> None:
     assert ({b"child", b"parent"} - {*first.seen}, second.seen) == (set(), [b"moved"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("realm")
 def test_kerberos_logs_in_at_next_server(connect: Connecting) -> None:
     with (
