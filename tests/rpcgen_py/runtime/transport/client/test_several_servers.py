@@ -320,6 +320,32 @@ async def test_calls_that_are_cancelled_early_leave_paused_server() -> None:
                 assert await client.ADD(operands(1, 1)) == 2
 
 
+async def test_calls_that_have_queued_leave_a_silent_server() -> None:
+    """Each call waits for the slot of the one before, and the server has replied meanwhile."""
+    spare = Service()
+
+    def reply_once(sock: socket.socket) -> None:
+        sock.sendall(echo_slowly(receive_call(sock)))  # to the probe, or to the first call
+        while True:
+            receive_call(sock)
+
+    async def call() -> None:
+        with suppress(NotSentError, ReplyTimeout):
+            await client.call(ECHO, ECHO.pack_args(b"x"), 0.5)
+
+    with fake_server(reply_once) as first, hosting(spare) as second:
+        async with (
+            connect_async([first, second], max_pending=1) as client,
+            asyncio.TaskGroup() as calls,
+        ):
+            for _ in range(100):
+                calls.create_task(call())
+                await asyncio.sleep(0.1)
+                if spare.seen:
+                    return
+    pytest.fail("the client has stayed with the silent server")
+
+
 async def test_reply_ends_the_silence_of_cancelled_calls() -> None:
     logins: list[object] = []
     with harness.serving(kind="asyncio") as (_, _, first), hosting(Service()) as second:
