@@ -165,6 +165,7 @@ class RetryPlan:
         self._tried_addresses: set[str] = set()
         self._failed_addresses: set[str] = set()
         self._consecutive_failures: dict[str, int] = {}
+        self._failure_time = -inf
         self._named_leader: str | None = None
         """The leader's address as reported by a node, to try after the configured addresses."""
         self._has_tried_member = False
@@ -276,8 +277,13 @@ class RetryPlan:
         if rotation is not None and is_at_fault and not isinstance(error, NotLeaderError):
             rotation.move_on(self._attempt_time, now)
         # A name for several nodes has failed for good only if they all fail, one after the other.
+        # Calls share the rotation, so another one may have met the node that can still recover.
+        if rotation is not None and not has_failed:
+            self._nodes.recoverable_time = now
         count = self._consecutive_failures.get(self._address, 0) + 1 if has_failed else 0
-        self._consecutive_failures[self._address] = count
+        if self._nodes.recoverable_time > self._failure_time:
+            count = min(count, 1)
+        self._consecutive_failures[self._address], self._failure_time = count, now
         if count >= (1 if rotation is None else rotation.address_count):
             self._failed_addresses.add(self._address)
 
@@ -393,6 +399,8 @@ class NodeSelector:
         self._connect_addresses = {a: RotatingAddress(a) for a in self.addresses if _has_name(a)}
         self.rotations = self._connect_addresses
         """The addresses whose host names may stand for several nodes, which calls may try."""
+        self.recoverable_time = -inf
+        """When a node behind a host name last had an error that may pass."""
         self._found: dict[str, str] = {}
         self._avoided: dict[str, tuple[float, float]] = {}
         """For each address: the time until which calls avoid it, and the length of that period."""

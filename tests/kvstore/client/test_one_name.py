@@ -252,3 +252,17 @@ def test_localhost_stays_with_ipv4(port: int, connect: Connect) -> None:
         with connect(f"localhost:{port}", timeout=30) as store:
             assert store.get("k").value == b"v"
         assert not select.select([stranger], [], [], 0)[0]
+
+
+async def test_concurrent_calls_wait_for_the_nodes_that_can_recover(
+    cluster: Cluster, port: int
+) -> None:
+    """They share the rotation, so one call may meet the failed node several times in a row."""
+    failed, *others = cluster.nodes
+    cluster.leader = others[0]
+    failed.faults += ["failed"] * 10_000
+    for node in others:
+        node.faults += ["no_quorum"] * 10_000
+        asyncio.get_running_loop().call_later(1, node.faults.clear)
+    async with kvstore.connect_async(f"{NAME}:{port}", timeout=60) as store:
+        assert await asyncio.gather(*(store.get(f"k{i}") for i in range(60))) == [None] * 60
