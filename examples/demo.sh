@@ -1,6 +1,7 @@
 #!/bin/sh
 # The whole system in five acts: the store, a hot key, the compiler, the calculator, and C clients.
 # The script prints each command before it runs it, and works in a temporary directory.
+# If another demo may start at the same moment, set DEMO_PORT to the first of three ports for the nodes.
 set -eu
 
 project=$(realpath "$(dirname "$0")/..")
@@ -97,7 +98,7 @@ has_c_toolchain() {
 
 act "A cluster of three nodes keeps a value when one of them stops"
 # shellcheck disable=SC2046  # the ports are words
-set -- $(free_ports 3 9001)
+set -- $(free_ports 3 "${DEMO_PORT:-9001}")
 start kvd1 "kvd --id=1 --port=$1 --peers=localhost:$2,localhost:$3"
 first_node=$!
 start kvd2 "kvd --id=2 --port=$2 --peers=localhost:$1,localhost:$3"

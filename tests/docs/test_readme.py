@@ -28,6 +28,7 @@ from tests.interop.c_programs import copy_examples, require_tools
 from tests.kvstore.cluster import TRANSCRIPT
 from tests.kvstore.engine.etcd.cluster import EtcdCluster
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
+from tests.support.environment.ports import free_ports
 
 CALCULATOR = (PROJECT / "calc/README.md").read_text().partition("```sh")[0]
 """The examples before the recipe for a copy, which tests/calc/test_copy.py runs."""
@@ -112,7 +113,7 @@ def run_demo(inside: Callable[..., list[str]], user: dict[str, str], **variables
     """Run the demo, which must succeed and leave no files. Return the output of each act."""
     files = list_files(user)
     result = run(*inside(*DEMO), env=user | variables)
-    assert (result.returncode, result.stderr) == (0, ""), result.stdout
+    assert (result.returncode, result.stderr) == (0, ""), result.stdout + result.stderr
     assert list_files(user) == files
     return re.split(r"\n== .*\n", with_documented_figures(result.stdout))[1:]
 
@@ -139,6 +140,7 @@ def test_demo_without_tools_says_what_to_install(user: dict[str, str]) -> None:
         "KVCTL_TLS": "1",
         "KVD_LISTEN": "bad",
         "CALC_TLS": "1",
+        "DEMO_PORT": str(free_ports(3)[0]),  # another test run may pick 9001 at the same moment
     }
     with host_without_rpcbind() as inside:
         cluster, hot_key, compiler, calculator, c, _ = run_demo(

@@ -10,6 +10,7 @@ import os
 import random
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import hypothesis.strategies as st
@@ -39,6 +40,13 @@ Connect = Callable[..., Any]
 def _no_refresh_of_members(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave KV_STATUS to the cache, so that tests can count its calls however long they take."""
     monkeypatch.setattr(members, "FIRST_PAUSE", 3600.0)
+
+
+@pytest.fixture
+def connect(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> Connect:
+    """Give the search for a segment time, or on a busy machine the first get would go to a node."""
+    monkeypatch.setattr("kvstore.client.drivers.local_cache.STATUS_TIMEOUT", 15.0)
+    return partial(connect, timeout=60)
 
 
 @pytest.fixture
