@@ -66,7 +66,8 @@ class ServerAddress:
         self.current, self.tls_host, self.locate_again = settings.targets[0]
         self.has_others = len(settings.targets) > 1
         self._targets = [*settings.targets]
-        self.rotation = Rotation[int]()  # of the indexes of `settings.targets`
+        # Not `Rotation[int]()`, which imports in Python 3.15, and so fails during shutdown.
+        self.rotation: Rotation[int] = Rotation()  # of the indexes of `settings.targets`
         if self.has_others and (settings.program or settings.on_connect):
             # These show that the server is a right one, so a call of a further program can't cost
             # the link. Without them, any program that a server lacks may be the client's own.
