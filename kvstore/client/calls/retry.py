@@ -252,10 +252,11 @@ class RetryPlan:
             raise error
         if has_unknown_result and not self._repeatable:
             raise error
-        # Keep the most informative error: prefer the leader's own failure to a redirect, and a
-        # reply timeout to a connection attempt that ran out of time.
+        # Keep the most informative error: prefer the leader's own failure to a redirect, a reply
+        # timeout to a failed connection, and any error to a last attempt with no time to connect.
+        had_no_time = self.deadline - self._attempt_time < self._timeout * NO_RETRY_SHARE
         explains_less = isinstance(error, NotLeaderError) or (
-            isinstance(self._last_error, DeadlineExceededError)
+            (had_no_time or isinstance(self._last_error, DeadlineExceededError))
             and isinstance(error, NodeUnreachableError)
         )
         if self._last_error is None or not explains_less:

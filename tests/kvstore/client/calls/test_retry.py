@@ -84,6 +84,16 @@ def test_failed_nodes_are_tried_only_once(kind: type[KvError]) -> None:
         plan.record_error(kind("b"), 0.0)
 
 
+def test_attempt_without_time_to_connect_does_not_hide_the_cause() -> None:
+    nodes = NodeSelector([A, B])
+    plan = RetryPlan(nodes, 5.0, is_write=False, repeatable=True, random=lambda: 0.5)
+    for now, text in (0.0, "not registered"), (4.999, "no connection in 0.001 s"):
+        next_address(plan, now)
+        plan.record_error(errors.NodeUnreachableError(text), now)
+    with pytest.raises(errors.NodeUnreachableError, match="not registered"):
+        plan.next(5.0)
+
+
 def test_read_with_max_age_waits_for_an_election() -> None:
     plan = make_plan(NodeSelector([A, B]), repeatable=True)
     for address in (A, B):
