@@ -429,7 +429,7 @@ def test_stop_cancels_calls_after_grace(
         connect(address, timeout=1) as client,
     ):
         pending = client.submit(HOLD, b"too long")
-        wait_until(lambda: service.held == 1)
+        wait_until(lambda: service.held == 1 and service.contexts)
         notified: list[bool] = []
         service.contexts[0].on_cancel(lambda: notified.append(True))
         server.stop(grace=0.1)
