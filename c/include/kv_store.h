@@ -161,8 +161,8 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
  * plus the store's timeout.
  *
  * If a signal handler runs in this thread, the call returns early, as if its time were up. The node goes
- * on with the watch, and your next call with the same key and revision takes it up again, so a timer costs
- * nothing. While the call is still looking for a node, it first tries each one, or ends with
+ * on with the watch, and your next call with the same key and revision takes it up again, so a timer
+ * repeats no work. While the call is still looking for a node, it first tries each one, or ends with
  * KV_UNAVAILABLE. To stop a watch promptly, use kv_store_interrupt.
  */
 int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned flags, uint64_t *revision,

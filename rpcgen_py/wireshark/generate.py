@@ -39,7 +39,7 @@ def generate(unit: ir.Unit, name: str) -> str:
     """
     module = unit.modules[name]
     tables = _Tables(unit)
-    programs = [tables.program(program) for program in _programs(module)]
+    programs = [tables.program(program) for program in module.programs]
     if not programs:
         raise ValueError(f"{module.source} declares no program, so there are no messages to show")
     if _count_fields(unit, module) > _MAX_FIELDS:
@@ -61,7 +61,7 @@ def generate(unit: ir.Unit, name: str) -> str:
 
 def unrecognized_version_warnings(unit: ir.Unit, name: str) -> Iterator[str]:
     """Yield a warning for each version whose messages Wireshark does not recognize."""
-    for program in _programs(unit.modules[name]):
+    for program in unit.modules[name].programs:
         for version in program.versions:
             if version.number > _MAX_VERSION:
                 yield (
@@ -70,14 +70,10 @@ def unrecognized_version_warnings(unit: ir.Unit, name: str) -> Iterator[str]:
                 )
 
 
-def _programs(module: ir.Module) -> list[ir.Program]:
-    return [definition for definition in module.definitions if isinstance(definition, ir.Program)]
-
-
 def _count_fields(unit: ir.Unit, module: ir.Module) -> int:
     """Count the parts of all arguments and results. A type counts once per use."""
     counts: dict[ir.Ref, int] = {}
-    return sum(_count_parts(unit, program, counts) for program in _programs(module))
+    return sum(_count_parts(unit, program, counts) for program in module.programs)
 
 
 def _count_parts(unit: ir.Unit, definition: ir.Definition, counts: dict[ir.Ref, int]) -> int:

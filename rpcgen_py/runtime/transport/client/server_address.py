@@ -117,8 +117,8 @@ class ServerAddress:
         self.rotation.current, target = index, self._targets[index]
         if target.locate_again is not None and not target.address.port:
             lookup = partial(target.locate_again, timeout=max(deadline - monotonic(), 0.001))
-            found = await self._waiter.run_in_thread(lookup, inf)  # it keeps the deadline itself
-            target = self._targets[index] = target_for(found)
+            address = await self._waiter.run_in_thread(lookup, inf)  # it keeps the deadline itself
+            target = self._targets[index] = target_for(address)
         self.current, self.tls_host, self.locate_again = target
         self._core.server, self._lookup_advice = self.current, ""
 
