@@ -75,11 +75,19 @@ class Etcd:
         self._stack.callback(_stop, node)
         self.pids[name] = node.pid
 
-    def restart(self) -> None:
-        """Stop all nodes, start them again, and wait for a leader."""
-        self._stack.close()
+    def start(self) -> None:
+        """Start all nodes again, without waiting for them."""
         for name in self._client_ports:
             self._start(name, "existing")
+
+    def stop(self) -> None:
+        """Kill all nodes. Their data stays."""
+        self._stack.close()
+
+    def restart(self) -> None:
+        """Stop all nodes, start them again, and wait for a leader."""
+        self.stop()
+        self.start()
         self.port = self.find_leader_port()
 
     def join(self) -> None:
@@ -121,11 +129,15 @@ class Etcd:
         return process.stdout
 
     def __exit__(self, *_: object) -> None:
-        self._stack.close()
+        self.stop()
 
     def find_endpoints(self) -> str:
         """Return the addresses of all members for clients, separated by commas."""
         return ",".join(f"127.0.0.1:{port}" for port in self._client_ports.values())
+
+    def leader_pid(self) -> int:
+        """Return the process of the member whose port is `port`."""
+        return next(self.pids[n] for n, port in self._client_ports.items() if port == self.port)
 
     def find_leader_port(self) -> int:
         """Return the port of the member that leads now."""

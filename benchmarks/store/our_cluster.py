@@ -81,11 +81,11 @@ class Cluster:
             if state.reply and state.reply.status.role == kv.KV_LEADER
         )
 
-    def find_endpoints(self) -> str:
-        """Return the addresses at which the nodes serve etcd's API, separated by commas."""
+    def find_endpoints(self, nodes: Sequence[LocalNode] = ()) -> str:
+        """Return the addresses of etcd's API, separated by commas. The default is all nodes."""
         return ",".join(
             urlsplit(entry.value).netloc
-            for state in cluster.node_states(self.nodes, timeout=10)
+            for state in cluster.node_states(nodes or self.nodes, timeout=10)
             if state.reply
             for entry in state.reply.status.properties
             if entry.name == STATUS_PAGE

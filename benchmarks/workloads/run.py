@@ -1,4 +1,4 @@
-"""Everyday workloads on three nodes of kvd and three of etcd, in turn.
+"""Workloads on three nodes of kvd and three of etcd, in turn.
 
 There are two comparisons. In Python, our asyncio client calls kvd, and aetcd calls etcd. In Go,
 etcd's own client calls both. `python_load.py` and `go/main.go` are the client programs. They take
@@ -98,7 +98,7 @@ def run(*, quick: bool) -> Section:
                 figures[f"{language}-rate.{workload.row}"] = rate
                 figures[f"{language}-etcd-rate.{workload.row}"] = etcd_rate
     peers = find_versions("etcd", "aetcd", "grpcio") | {"clientv3": find_go_client_version()}
-    return Section("Everyday workloads, compared with etcd", rows, figures, peers, NOTE)
+    return Section("Workloads, compared with etcd", rows, figures, peers, NOTE)
 
 
 def _row(language: str, workload: Workload, result: Rates | LoadError) -> Row:
@@ -176,16 +176,22 @@ def python_client(name: str, server: Cluster | Etcd) -> list[str]:
     return [sys.executable, "-m", "benchmarks.workloads.python_load", address]
 
 
-def build_go_client(directory: Path) -> Client:
-    """Build go/main.go in `directory`. Exits if etcd's client library is missing."""
+def build_go(source: Path, directory: Path) -> Path:
+    """Build a program in `directory`, and return it. Exits if etcd's client library is missing."""
     if not (GO_ETCD / "clientv3").exists():
         sys.exit(f"{GO_ETCD}: no client for Go there; on Debian, install golang-etcd-server-dev")
-    program = str(directory / "load")
+    program = directory / f"{source.stem}-go"
     subprocess.run(
-        ["go", "build", "-o", program, Path(__file__).with_name("go") / "main.go"],
+        ["go", "build", "-o", program, source],
         env=os.environ | {"GO111MODULE": "off", "GOPATH": str(GO_LIBRARIES)},
         check=True,
     )
+    return program
+
+
+def build_go_client(directory: Path) -> Client:
+    """Build go/main.go in `directory`."""
+    program = str(build_go(Path(__file__).with_name("go") / "main.go", directory))
     return lambda _name, server: [program, server.find_endpoints()]
 
 

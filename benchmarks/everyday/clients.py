@@ -1,0 +1,278 @@
+"""The uses of the store's clients: ours beside etcd's, and etcd's on both stores.
+
+A client has a method for each operation that it supports, which takes a `Job`. The programs
+worker.c and worker.go have the same operations, and read their jobs from standard input.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import subprocess
+from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import kvstore
+from benchmarks.everyday.measure import Cost, Side, Use, measure
+from benchmarks.everyday.stores import TTL, TXN_SIZE, Store, encode
+
+
+class Job(NamedTuple):
+    """An operation on a key or a prefix. `size` counts the value's bytes, or the keys."""
+
+    operation: str
+    key: str
+    size: int
+    label: str
+
+
+Client = Callable[[Job], Side | None]
+"""A function that returns the side for a job, or None if the client lacks the operation."""
+
+
+def pair_up(interface: str, peer: str, ours: Client, theirs: Client, job: Job) -> Iterator[Use]:
+    """Yield the use for a job, if both clients can do it."""
+    if (our_side := ours(job)) and (their_side := theirs(job)):
+        yield Use(interface, job.operation, job.label, peer, our_side, their_side)
+
+
+@dataclass
+class Clients:
+    """A factory for clients, which `stack` closes.
+
+    They take each value from the beginning of the file `values`. `keys` has the keys by prefix.
+    """
+
+    stack: ExitStack
+    runner: asyncio.Runner
+    values: Path
+    keys: Mapping[str, Sequence[str]]
+
+    def ours(self, store: Store, *, is_blocking: bool) -> Client:
+        """Return one of our Python clients."""
+        methods = _Ours(store, self.values, self.keys)
+        self.runner.run(methods.open(is_blocking=is_blocking))
+        self.stack.callback(lambda: self.runner.run(methods.close()))
+        return self._in_python(methods)
+
+    def aetcd(self, store: Store) -> Client:
+        """Return etcd's client for asyncio."""
+        methods = _Aetcd(store, self.values, self.keys)
+        self.runner.run(methods.open())
+        self.stack.callback(lambda: self.runner.run(methods.close()))
+        return self._in_python(methods)
+
+    def json(self, store: Store) -> Client:
+        """Return the client for etcd's JSON API."""
+        return self._in_python(_Json(store, self.values, self.keys))
+
+    def _in_python(self, methods: _Methods) -> Client:
+        async def repeat(job: Job, count: int) -> None:
+            method = getattr(methods, job.operation)
+            for _ in range(count):
+                await method(job)
+
+        def side(job: Job, count: int) -> Cost:
+            return measure(lambda: self.runner.run(repeat(job, count)), methods.store.pids)
+
+        return lambda job: partial(side, job) if hasattr(methods, job.operation) else None
+
+    def worker(self, program: Path, server: str, store: Store) -> Client:
+        """Start a compiled worker that calls `server`."""
+        command, pipe = [program, server, self.values], subprocess.PIPE
+        worker = self.stack.enter_context(
+            subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
+        )
+        assert worker.stdout is not None
+        read_line = worker.stdout.readline
+        operations = read_line().split()
+        assert operations, f"{program.name} has not started"
+
+        def run(job: Job, count: int) -> None:
+            revision = store.first_revisions.get(job.key, 0)
+            print(job.operation, job.key, job.size, revision, count, file=worker.stdin, flush=True)
+            if not read_line():
+                raise RuntimeError(f"{program.name}: {job.operation} has failed")
+
+        def side(job: Job, count: int) -> Cost:
+            return measure(partial(run, job, count), [worker.pid, *store.pids])
+
+        return lambda job: partial(side, job) if job.operation in operations else None
+
+
+class _Methods:
+    """What all clients in Python need."""
+
+    def __init__(self, store: Store, values: Path, keys: Mapping[str, Sequence[str]]) -> None:
+        self.store = store
+        self._values = values.read_bytes()
+        self._keys = keys
+
+    def _value(self, job: Job) -> bytes:
+        return self._values[: job.size]
+
+
+async def _result(call: Any) -> Any:
+    return await call if inspect.isawaitable(call) else call
+
+
+async def _take(count: int, items: Any) -> None:
+    """Read `count` items from a blocking or an asynchronous iterator."""
+    if isinstance(items, AsyncIterable):
+        iterator = aiter(items)
+        for _ in range(count):
+            await anext(iterator)
+    else:
+        assert sum(1 for _ in zip(range(count), items, strict=False)) == count
+
+
+class _Ours(_Methods):
+    """The operations with `kvstore.connect` or `kvstore.connect_async`."""
+
+    async def open(self, *, is_blocking: bool) -> None:
+        connect = kvstore.connect if is_blocking else kvstore.connect_async
+        # The section `cache` measures shared memory, which a key that is read so often would reach.
+        self._connect = partial(connect, self.store.address, timeout=60, local_cache=False)
+        self._client = await _result(self._connect())
+
+    async def close(self) -> None:
+        await _result(self._client.close())
+
+    async def connect(self, job: Job) -> None:
+        client = await _result(self._connect())
+        await _result(client.get(job.key))
+        await _result(client.close())
+
+    async def put(self, job: Job) -> None:
+        await _result(self._client.put(job.key, self._value(job)))
+
+    async def get(self, job: Job) -> None:
+        assert len((await _result(self._client.get(job.key))).value) == job.size
+
+    async def put_ttl(self, job: Job) -> None:
+        await _result(self._client.put(job.key, self._value(job), ttl=TTL))
+
+    async def update(self, job: Job) -> None:
+        await _result(self._client.update(job.key, lambda value: value[::-1]))
+
+    async def put_delete(self, job: Job) -> None:
+        await self.put(job)
+        await _result(self._client.delete(job.key))
+
+    async def list(self, job: Job) -> None:
+        await _take(job.size, self._client.range(prefix=job.key))
+
+    async def get_many(self, job: Job) -> None:
+        assert all(await _result(self._client.get_many(self._keys[job.key])))
+
+    async def watch(self, job: Job) -> None:
+        watch = self._client.watch(prefix=job.key, revision=self.store.first_revisions[job.key])
+        await _take(job.size, watch)
+        watch.close()
+
+    async def txn(self, job: Job) -> None:
+        transaction = self._client.txn()
+        for number in range(job.size):
+            transaction.then.put(f"{job.key}{number}", self._values[:100])
+        await _result(transaction.commit())
+
+    async def lease(self, job: Job) -> None:
+        grant = await _result(self._client.lease_grant(TTL))
+        await _result(self._client.lease_revoke(grant.lease))
+
+    async def lock(self, job: Job) -> None:
+        lock = self._client.lock(job.key)
+        if isinstance(lock, AbstractAsyncContextManager):
+            async with lock:
+                pass
+        else:
+            with lock:
+                pass
+
+
+class _Aetcd(_Methods):
+    """The operations with aetcd."""
+
+    async def open(self) -> None:
+        self._client = await self._connect()
+
+    async def _connect(self) -> Any:
+        import aetcd
+
+        host, _, port = self.store.endpoint.rpartition(":")
+        client = aetcd.Client(host, int(port), options={"grpc.max_receive_message_length": 1 << 30})
+        await client.connect()
+        return client
+
+    async def close(self) -> None:
+        await self._client.close()
+
+    async def connect(self, job: Job) -> None:
+        client = await self._connect()
+        await client.get(job.key.encode())
+        await client.close()
+
+    async def put(self, job: Job) -> None:
+        await self._client.put(job.key.encode(), self._value(job))
+
+    async def get(self, job: Job) -> None:
+        assert len((await self._client.get(job.key.encode())).value) == job.size
+
+    async def put_ttl(self, job: Job) -> None:
+        await self._client.put(job.key.encode(), self._value(job), await self._client.lease(TTL))
+
+    async def update(self, job: Job) -> None:
+        key, build = job.key.encode(), self._client.transactions
+        item = await self._client.get(key)
+        unchanged = build.mod(key) == item.mod_revision
+        put = build.put(key, item.value[::-1])
+        assert (await self._client.transaction([unchanged], [put], []))[0]
+
+    async def put_delete(self, job: Job) -> None:
+        await self.put(job)
+        await self._client.delete(job.key.encode())
+
+    async def list(self, job: Job) -> None:
+        await _take(job.size, await self._client.get_prefix(job.key.encode()))
+
+    async def get_many(self, job: Job) -> None:
+        gets = [self._client.transactions.get(key.encode()) for key in self._keys[job.key]]
+        for start in range(0, len(gets), TXN_SIZE):
+            assert all((await self._client.transaction([], gets[start : start + TXN_SIZE], []))[1])
+
+    async def watch(self, job: Job) -> None:
+        revision = self.store.first_revisions[job.key]
+        watch = await self._client.watch_prefix(job.key.encode(), start_revision=revision)
+        await _take(job.size, watch)
+        await watch.cancel()
+
+    async def txn(self, job: Job) -> None:
+        put, value = self._client.transactions.put, self._values[:100]
+        puts = [put(f"{job.key}{number}".encode(), value) for number in range(job.size)]
+        await self._client.transaction([], puts, [])
+
+    async def lease(self, job: Job) -> None:
+        await (await self._client.lease(TTL)).revoke()
+
+    async def lock(self, job: Job) -> None:
+        async with self._client.lock(job.key.encode()):
+            pass
+
+
+class _Json(_Methods):
+    """The operations with etcd's JSON API."""
+
+    async def put(self, job: Job) -> None:
+        self.store.put(job.key, self._value(job).decode())
+
+    async def get(self, job: Job) -> None:
+        assert self.store.post("kv/range", key=encode(job.key))["kvs"]
+
+    async def list(self, job: Job) -> None:
+        end = job.key.removesuffix("/") + "0"  # the character after "/"
+        reply = self.store.post("kv/range", key=encode(job.key), range_end=encode(end))
+        assert len(reply["kvs"]) == job.size
