@@ -6,7 +6,6 @@ import json
 import runpy
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -39,7 +38,7 @@ def uses(directory: Path, random: Random, lengths: Sequence[int]) -> Iterator[Us
 def _command(directory: Path, feature: str, size: str, ours: str, theirs: str) -> Use:
     sides = (repeated(partial(run_command, line, directory)) for line in (ours, theirs))
     our_side, their_side = sides
-    return Use("rpcgen-py", feature, size, theirs.split()[0], our_side, their_side)
+    return Use("rpcgen-py", feature, size, theirs.split(maxsplit=1)[0], our_side, their_side)
 
 
 def _codecs(directory: Path, random: Random, length: int) -> Iterator[Use]:

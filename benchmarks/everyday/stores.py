@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import string
+import time
 from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -17,6 +18,8 @@ TXN_SIZE = 100
 TTL = 3600
 """Seconds, so that no lease expires during another use."""
 VALUE_SIZES = {"100 B": 100, "1 MB": 1_000_000}
+_MAX_IDLE_TIME = 5
+"""Seconds after which a connection is not reused, because the server may be closing it."""
 
 
 def draw_text(random: Random, size: int) -> str:
@@ -56,9 +59,13 @@ class Store:
 
     def __post_init__(self) -> None:
         self._connection = HTTPConnection(self.endpoint, timeout=60)
+        self._last_use = time.monotonic()
 
     def post(self, path: str, **request: object) -> Any:
         """Call etcd's JSON API, and return the reply. Raises `OSError`."""
+        if time.monotonic() - self._last_use > _MAX_IDLE_TIME:
+            self._connection.close()
+        self._last_use = time.monotonic()
         try:
             self._connection.request("POST", f"/v3/{path}", json.dumps(request).encode())
             response = self._connection.getresponse()
