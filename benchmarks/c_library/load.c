@@ -1,7 +1,6 @@
 /*
- * load SERVER put|get|hit COUNT KEY...: uses the keys in turn, and prints the nanoseconds for each
- * operation and the number of misses. It calls the C library, or with -DBASELINE the files that the
- * library replaced, or with -DHIREDIS Redis. Each operation includes freeing its result.
+ * load SERVER COUNT KEY...: gets the keys in turn, and prints the nanoseconds for each get and the
+ * number of misses. It calls the C library, or with -DHIREDIS Redis. Each get includes freeing its result.
  */
 #include <stdbool.h>
 #include <stdio.h>
@@ -31,7 +30,7 @@ static void check_value(const char *key, size_t key_size, const char *value, siz
 
 static redisContext *redis;
 
-static void open_client(const char *server, bool uses_cache)
+static void open_client(const char *server)
 {
     redis = redisConnectUnix(server);
     check(redis != NULL && !redis->err, "cannot connect");
@@ -45,17 +44,15 @@ static void get(const char *key, size_t size)
     freeReplyObject(reply);
 }
 
-static void put(const char *key, size_t size)
-{
-    check(false, "Redis doesn't sync its writes, so they are not comparable");
-}
-
-#define hit get
-
 #else
 #include "kv_store.h"
 
 static kv_store *store;
+
+static void open_client(const char *server)
+{
+    store = kv_store_open(server, &(kv_store_options){.timeout_ms = 60000, .max_age_ms = MAX_AGE_MS});
+}
 
 static void get(const char *key, size_t key_size)
 {
@@ -65,72 +62,30 @@ static void get(const char *key, size_t key_size)
         check(false, kv_store_error(store));
     check_value(key, key_size, value, size);
     free(value);
-}
-
-static void put(const char *key, size_t size)
-{
-    static char value[VALUE_BYTES];
-    if (kv_store_put(store, key, size, value, sizeof value, NULL) != KV_OK)
-        check(false, kv_store_error(store));
-}
-
-#ifdef BASELINE
-#include "kv_cache.h"
-
-static kv_cache *cache;
-
-static void open_client(const char *server, bool uses_cache)
-{
-    store = kv_store_open(server, 60);
-    cache = kv_cache_open(server, NULL);
-}
-
-/* It lends the value, whereas the library returns a copy. */
-static void hit(const char *key, size_t size)
-{
-    kv_cache_result result;
-    if (kv_cache_get(cache, key, size, MAX_AGE_MS, &result) != KV_OK)
-        check(false, result.error);
-    check_value(key, size, result.value, result.size);
-    misses += !result.is_hit;
-}
-
-#else
-static void open_client(const char *server, bool uses_cache)
-{
-    kv_store_options options = {.timeout_ms = 60000, .max_age_ms = uses_cache ? MAX_AGE_MS : 0};
-    store = kv_store_open(server, &options);
-}
-
-static void hit(const char *key, size_t size)
-{
-    get(key, size);
     misses += *kv_store_miss_reason(store) != '\0';
 }
 #endif
-#endif
 
 /* Return the number of misses. */
-static long repeat(void (*operation)(const char *, size_t), long count, char **keys)
+static long repeat(long count, char **keys)
 {
     misses = 0;
     for (char **key = keys; count-- > 0; key = key[1] ? key + 1 : keys)
-        operation(*key, strlen(*key));
+        get(*key, strlen(*key));
     return misses;
 }
 
 int main(int argc, char **argv)
 {
-    check(argc > 4, "usage: load SERVER put|get|hit COUNT KEY...");
-    void (*operation)(const char *, size_t) = argv[2][0] == 'p' ? put : argv[2][0] == 'g' ? get : hit;
-    long count = atol(argv[3]);
-    open_client(argv[1], operation == hit);
-    /* This connects, opens a session, and makes the keys hot. */
-    for (time_t deadline = time(NULL) + 20; repeat(operation, argc - 4, argv + 4) > 0;)
+    check(argc > 3, "usage: load SERVER COUNT KEY...");
+    long count = atol(argv[2]);
+    open_client(argv[1]);
+    /* This connects, and makes the keys hot. */
+    for (time_t deadline = time(NULL) + 20; repeat(argc - 3, argv + 3) > 0;)
         check(time(NULL) < deadline, "not all keys are in shared memory");
     struct timespec start, end;
     clock_gettime(CLOCK_MONOTONIC, &start);
-    repeat(operation, count, argv + 4);
+    repeat(count, argv + 3);
     clock_gettime(CLOCK_MONOTONIC, &end);
     printf("%f %ld\n", ((end.tv_sec - start.tv_sec) * 1e9 + end.tv_nsec - start.tv_nsec) / count, misses);
     return 0;

@@ -1,4 +1,4 @@
-"""The C library against its baseline and against hiredis, with client and server on one core.
+"""Hot keys with the C library, against hiredis, with client and server on one core.
 
 The library keeps a copy of the last hot value only, so with several keys it copies and checks each.
 """
@@ -15,33 +15,25 @@ from typing import NamedTuple
 import kvstore
 from benchmarks.c_library import build
 from benchmarks.cache.hits import CORE, ITEMS, KEYS, PIN_COMMAND, BareResp, redis_server
-from benchmarks.interleave import median_pair
 from benchmarks.peers import find_versions
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.our_cluster import Cluster
 
 LOAD = Path(__file__).with_name("load.c")
-ROUNDS = 41
-"""Many short rounds, because the differences are smaller than the machine's drift."""
+ROUNDS = 11
 REDIS_GETS = 5000
-NOTE = f"""\
-One node is called over TCP, and Redis over a Unix socket. The baseline is the client that was in
-`examples/c` at commit {build.BASELINE}, and the library should take at most 1.2 times as long.
-hiredis always makes a call, and its time is the median of its rounds."""
+NOTE = "hiredis always calls Redis, over a Unix socket. Each time is the median of its rounds."
 
 
 class Case(NamedTuple):
     title: str
-    operation: str
     repetitions: int
     keys: list[bytes]
 
 
 CASES = {
-    "put": Case("a put", "put", 200, [b"written"]),
-    "get": Case("a get", "get", 1000, KEYS),
-    "again": Case("a hit, the same key again", "hit", 500_000, KEYS[:1]),
-    "first": Case(f"a hit, {len(KEYS)} keys in turn", "hit", 200_000, KEYS),
+    "again": Case("a hit, the same key again", 500_000, KEYS[:1]),
+    "first": Case(f"a hit, {len(KEYS)} keys in turn", 200_000, KEYS),
 }
 
 
@@ -63,24 +55,21 @@ def run(*, quick: bool) -> Section:
         for name, case in CASES.items():
             times, misses = _take_turns(case, clients, rounds=1 if quick else ROUNDS)
             cells, case_figures = _summarise(times)
-            if case.operation == "hit":
-                cells["misses"] = str(misses)
-            rows.append(Row(case.title, cells))
+            rows.append(Row(case.title, cells | {"misses": str(misses)}))
             figures |= {f"{kind}.{name}": figure for kind, figure in case_figures.items()}
     rows += [Row(name, {"µs": f"skipped: {reason}"}) for name, reason in skipped.items()]
     peers = find_versions("redis-server")
-    return Section("The C library, 256-byte values", rows, figures, peers, NOTE)
+    return Section("Hot keys with the C library, 256-byte values", rows, figures, peers, NOTE)
 
 
 def _start_clients(stack: ExitStack, directory: Path) -> tuple[dict[str, Client], dict[str, str]]:
     """Build the programs and start the servers. Return the clients, and why others are missing."""
     programs = {"library": build.link_with_library(LOAD, directory)}
     skipped = {}
-    for name, link in ("baseline", build.link_with_baseline), ("hiredis", build.link_with_hiredis):
-        try:
-            programs[name] = link(LOAD, directory)
-        except build.BuildSkippedError as error:
-            skipped[name] = str(error)
+    try:
+        programs["hiredis"] = build.link_with_hiredis(LOAD, directory)
+    except build.BuildSkippedError as error:
+        skipped["hiredis"] = str(error)
     node = stack.enter_context(Cluster(directory / "node", nodes=1, pin=str(CORE)))
     servers = dict.fromkeys(programs, f"localhost:{node.port}")
     with kvstore.connect(servers["library"]) as store:
@@ -98,14 +87,14 @@ def _take_turns(
     case: Case, clients: dict[str, Client], *, rounds: int
 ) -> tuple[dict[str, list[float]], int]:
     """Return each client's microseconds in each round, and the library's misses."""
-    names = [name for name in clients if name != "hiredis" or case.operation != "put"]
+    names = list(clients)
     times: dict[str, list[float]] = {name: [] for name in names}
     misses = 0
     for _ in range(rounds):
         for name in names:
             program, server = clients[name]
             count = REDIS_GETS if name == "hiredis" else case.repetitions
-            arguments = (server, case.operation, str(count), *case.keys)
+            arguments = (server, str(count), *case.keys)
             ns, new_misses = subprocess.check_output([*PIN_COMMAND, program, *arguments]).split()
             times[name].append(float(ns) / 1000)
             misses += int(new_misses) if name == "library" else 0
@@ -118,10 +107,6 @@ def _summarise(times: dict[str, list[float]]) -> tuple[dict[str, str], Figures]:
     ours = statistics.median(times["library"])
     cells: dict[str, str] = {}
     figures: Figures = {}
-    if "baseline" in times:
-        ours, baseline = median_pair(times["library"], times["baseline"])
-        cells |= {"baseline, µs": f"{baseline:,.3f}", "÷ baseline": f"{ours / baseline:.2f}"}
-        figures["baseline"] = ours / baseline
     if "hiredis" in times:
         redis = statistics.median(times["hiredis"])
         cells |= {"a get with hiredis, µs": f"{redis:,.3f}", "÷ hiredis": f"{ours / redis:.3g}"}

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.everyday.measure import Side, Use, repeated
-from benchmarks.everyday.stores import TXN_SIZE, VALUE_SIZES, Store, draw_items, draw_text
+from benchmarks.everyday.stores import TXN_SIZE, VALUE_SIZES, Store, draw_items, draw_text, encode
 
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 LEASES = 300
@@ -173,4 +173,8 @@ class Commands:
             yield self._use("lease list", f"{count} leases", "lease list")
         yield self._use("lease grant", "1 lease", "lease grant 3600")
         yield self._use("lock", "1 lock", "lock name true")
-        yield self._use("elect", "1 candidate", "elect name proposal", lines=(1, 1))
+
+        def resign(_: Store) -> None:  # etcdctl doesn't if it is stopped just after it has won
+            self.etcd.post("kv/deleterange", key=encode("name/"), range_end=encode("name0"))
+
+        yield self._use("elect", "1 candidate", "elect name value", lines=(1, 1), prepare=resign)
