@@ -19,7 +19,7 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
     Encodable,
     Path,
     Recursion,
-    Scalar,
+    Step,
     Types,
     Walk,
     arm_key,
@@ -98,53 +98,50 @@ class _Decoder:
         self.depth_inside = Recursion(types).depth_inside
         self.sizes: dict[int, int] = {}  # the cache of `minimum_size`
 
-    def read_value(self, type_: Encodable, path: Path, depth: int) -> Walk:
+    def read_value(  # noqa: C901, PLR0912 (one branch for each kind of type, common ones first)
+        self, type_: Encodable, path: Path, depth: int
+    ) -> Step:
         """Read the next value. `depth` is the number of enclosing recursive values."""
         self.values_left -= 1
         if self.values_left < 0:  # this limit is only set for data known to be invalid
             raise problem("invalid data here or in a later field", path)
         concrete = resolve(self.types, type_)
+        step: Step
         match concrete:
-            case xdr.FixedArray(element=element, size=size):
-                value = yield self._elements(element, size, path, depth)
-            case xdr.Array(element=element):
-                value = yield self._elements(element, self._count(concrete, path), path, depth)
-            case xdr.Optional():
-                value = yield self._optional(concrete, path, depth)
-            case xdr.Struct(fields=fields):
-                value = yield self._fields(fields, path, self.depth_inside(concrete, path, depth))
-            case xdr.Union():
-                value = yield self._union(concrete, path, self.depth_inside(concrete, path, depth))
             case xdr.Integer():
-                value = self._integer(concrete, path)
-            case xdr.Enum():
-                value = self._enum(concrete, path)
-            case xdr.External():
-                value = self._external(concrete, path)
-            case _:
-                value = self._scalar(concrete, path)
-        return value
-
-    def _scalar(self, type_: Scalar, path: Path) -> bool | float | bytes | str | None:
-        value: bool | float | bytes | str | None
-        match type_:
+                step = self._integer(concrete, path)
+            case xdr.String():
+                data = self._bytes(concrete.max_length, path)
+                step = data.decode(concrete.encoding, "surrogateescape")
+            case xdr.Struct():
+                step = self._fields(concrete.fields, path, self.depth_inside(concrete, path, depth))
             case xdr.Bool():
-                value = self._bool(path)
+                step = self._bool(path)
+            case xdr.Enum():
+                step = self._enum(concrete, path)
             case xdr.Float():
-                value = self._read(_ANY_BITS[type_][0], path)
-            case xdr.String(max_length=max_length, encoding=encoding):
-                value = self._bytes(max_length, path).decode(encoding, "surrogateescape")
-            case xdr.Opaque(max_length=max_length):
-                value = self._bytes(max_length, path)
-            case xdr.FixedOpaque(size=size):
-                value = self._fixed_bytes(size, path)
+                step = self._read(_ANY_BITS[concrete][0], path)
+            case xdr.Opaque():
+                step = self._bytes(concrete.max_length, path)
+            case xdr.Union():
+                step = self._union(concrete, path, self.depth_inside(concrete, path, depth))
+            case xdr.Optional():
+                step = self._optional(concrete, path, depth)
+            case xdr.Array():
+                step = self._elements(concrete.element, self._count(concrete, path), path, depth)
+            case xdr.FixedArray():
+                step = self._elements(concrete.element, concrete.size, path, depth)
+            case xdr.FixedOpaque():
+                step = self._fixed_bytes(concrete.size, path)
             case xdr.Quadruple():
-                value = self._fixed_bytes(16, path)
+                step = self._fixed_bytes(16, path)
             case xdr.CharArray():
-                value = self._chars(type_, path)
+                step = self._chars(concrete, path)
+            case xdr.External():
+                step = self._external(concrete, path)
             case xdr.Void():
-                value = None
-        return value
+                step = None
+        return step
 
     def _read(self, name: str, path: Path, *arguments: object) -> Any:
         """Read a value whose type has this name in `xdrlib3`."""
@@ -209,7 +206,7 @@ class _Decoder:
             count_empty(self.limit, count)
         elements = []
         for index in range(count):
-            elements.append((yield self.read_value(element, (path, index), depth)))  # noqa: PERF401 (a comprehension cannot yield)
+            elements.append((yield self.read_value(concrete, (path, index), depth)))  # noqa: PERF401 (a comprehension cannot yield)
         return elements
 
     def _optional(self, optional: xdr.Optional, path: Path, depth: int) -> Walk:
@@ -278,58 +275,55 @@ class _Encoder:
         self.depth_inside = Recursion(types).depth_inside
         self.sizes: dict[int, int] = {}  # the cache of `minimum_size`
 
-    def append_value(self, type_: Encodable, value: object, path: Path, depth: int) -> Walk:
+    def append_value(  # noqa: C901, PLR0912 (one branch for each kind of type, common ones first)
+        self, type_: Encodable, value: object, path: Path, depth: int
+    ) -> Step:
         """Append `value`. `depth` is the number of enclosing recursive values."""
         concrete = resolve(self.types, type_)
+        step = None
         match concrete:
-            case xdr.FixedArray(element=element, size=size):
-                items = _items(value, path)
-                if len(items) != size:
-                    raise problem(f"{len(items)} elements, not {size}", path)
-                yield self._elements(element, items, path, depth)
-            case xdr.Array(element=element):
-                items = _items(value, path)
-                check_count(self.types, concrete, len(items), self.limit, path, self.sizes)
-                self.packer.pack_uint(len(items))
-                yield self._elements(element, items, path, depth)
-            case xdr.Optional():
-                yield self._optional(concrete, value, path, depth)
-            case xdr.Struct(fields=fields):
-                yield self._fields(fields, value, path, self.depth_inside(concrete, path, depth))
-            case xdr.Union():
-                yield self._union(concrete, value, path, self.depth_inside(concrete, path, depth))
             case xdr.Integer():
                 self._integer(concrete, value, path)
-            case xdr.Enum():
-                self._enum(concrete, value, path)
-            case xdr.External():
-                self._external(concrete, value, path)
-            case _:
-                self._scalar(concrete, value, path)
-
-    def _scalar(  # noqa: C901 (one branch for each kind of type)
-        self, type_: Scalar, value: object, path: Path
-    ) -> None:
-        match type_:
+            case xdr.String():
+                self._bytes(_text_bytes(value, concrete.encoding, path), concrete.max_length, path)
+            case xdr.Struct(fields=fields):
+                step = self._fields(fields, value, path, self.depth_inside(concrete, path, depth))
             case xdr.Bool():
                 if not isinstance(value, bool):
                     raise mismatch("a bool", value, path)
                 self.packer.pack_uint(value)
-            case xdr.Float(bits=bits):
-                self._float(bits, value, path)
-            case xdr.String(max_length=max_length, encoding=encoding):
-                self._bytes(_text_bytes(value, encoding, path), max_length, path)
-            case xdr.Opaque(max_length=max_length):
-                self._bytes(_opaque(value, path), max_length, path)
-            case xdr.FixedOpaque(size=size):
-                self._fixed_bytes(_opaque(value, path), size, path)
+            case xdr.Enum():
+                self._enum(concrete, value, path)
+            case xdr.Float():
+                self._float(concrete.bits, value, path)
+            case xdr.Opaque():
+                self._bytes(_opaque(value, path), concrete.max_length, path)
+            case xdr.Union():
+                step = self._union(concrete, value, path, self.depth_inside(concrete, path, depth))
+            case xdr.Optional():
+                step = self._optional(concrete, value, path, depth)
+            case xdr.Array():
+                items = _items(value, path)
+                check_count(self.types, concrete, len(items), self.limit, path, self.sizes)
+                self.packer.pack_uint(len(items))
+                step = self._elements(concrete.element, items, path, depth)
+            case xdr.FixedArray():
+                items = _items(value, path)
+                if len(items) != concrete.size:
+                    raise problem(f"{len(items)} elements, not {concrete.size}", path)
+                step = self._elements(concrete.element, items, path, depth)
+            case xdr.FixedOpaque():
+                self._fixed_bytes(_opaque(value, path), concrete.size, path)
             case xdr.Quadruple():
                 self._fixed_bytes(_opaque(value, path), 16, path)
             case xdr.CharArray():
-                self._chars(type_, _opaque(value, path), path)
+                self._chars(concrete, _opaque(value, path), path)
+            case xdr.External():
+                self._external(concrete, value, path)
             case xdr.Void():
                 if value is not None:
                     raise mismatch("None", value, path)
+        return step
 
     def _number(self, name: str, value: float) -> None:
         """Append a number whose type has this name in `xdrlib3`."""
@@ -339,7 +333,7 @@ class _Encoder:
         self.packer.pack_fopaque(len(data), data)
 
     def _float(self, bits: int, value: object, path: Path) -> None:
-        if isinstance(value, bool) or not isinstance(value, float | int):
+        if isinstance(value, bool) or not isinstance(value, (float, int)):
             raise mismatch("a float", value, path)
         try:
             self._number("float" if bits == 32 else "double", value)
@@ -379,12 +373,7 @@ class _Encoder:
     def _elements(self, element: xdr.Type, items: Sequence[Any], path: Path, depth: int) -> Walk:
         concrete = resolve(self.types, element)
         for index, item in enumerate(items):
-            if isinstance(concrete, xdr.Integer):  # numbers are faster without a walk
-                self._integer(concrete, item, (path, index))
-            elif isinstance(concrete, xdr.Float):
-                self._float(concrete.bits, item, (path, index))
-            else:
-                yield self.append_value(element, item, (path, index), depth)
+            yield self.append_value(concrete, item, (path, index), depth)
 
     def _optional(self, optional: xdr.Optional, value: object, path: Path, depth: int) -> Walk:
         node = list_node(self.types, optional)
