@@ -36,6 +36,7 @@ class TypesGenerator:
         self._out = out
         self._written_runs: set[int] = set()
         self._defined: set[str] = set()
+        self._builtin_names = [pair for pair in context.names.types.items() if pair[1] in _BUILTINS]
 
     def write(self) -> None:
         """Write the constants, the enums, and then the other types, each in source order.
@@ -120,9 +121,8 @@ class TypesGenerator:
         A field or method shadows the type of the same name. Also, if a type has the name of a
         builtin, mypy resolves that name to the builtin until the type has been defined.
         """
-        names = self._context.names.types.items()
-        undefined = {name for source, name in names if source not in self._defined}
-        return frozenset([*fields, "to_xdr", "from_xdr", *(undefined & _BUILTINS)])
+        undefined = (name for source, name in self._builtin_names if source not in self._defined)
+        return frozenset([*fields, "to_xdr", "from_xdr", *undefined])
 
     def _class_header(self, name: str, *, recursive: bool, is_list: bool = False) -> str:
         """Return the header of the class for a struct or an arm."""
