@@ -17,13 +17,18 @@ from msgspec.structs import force_setattr
 from rpcgen_py.runtime.errors import XdrError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection, Iterable
 
     import msgspec
 
 _SIGNS: Final = bytes(128) + b"\xff" * 128
 """A `bytes.translate` table that maps each `char` to its sign-extension byte."""
 
+_MAX_SHORT_BOOLS: Final = 8
+"""Maximum length of an array of bools that is faster to convert one by one than as a whole."""
+
+BOOLS: Final = {0: False, 1: True}
+"""The bool for each valid word. Any other word raises KeyError (RFC 4506 §4.4)."""
 
 _NOT_SEQUENCES: Final = {
     str: "for one element, write [value]",
@@ -51,6 +56,15 @@ def to_bool(value: Any) -> bool:
     if type(number) not in {bool, int} or number not in {0, 1}:
         raise XdrError(describe_mismatch("True or False", value))
     return bool(number)
+
+
+def are_members(items: Collection[object], members: Mapping[int, int]) -> bool:
+    """Return whether `items` are certainly valid bools or enums, and need no conversion.
+
+    `members` maps each number to its bool or member. Types are checked first, as 1.0 equals 1.
+    """
+    types, member_type = set(map(type, items)), type(next(iter(members.values())))
+    return types == {member_type} or (types <= {member_type, int} and set(items) <= members.keys())
 
 
 def chars_to_bytes(value: str | bytes | Iterable[int], encoding: str = "utf-8") -> bytes:
@@ -147,6 +161,13 @@ def pack_chars(
     if signed and not data.isascii():
         words[0::4] = words[1::4] = words[2::4] = data.translate(_SIGNS)
     return bytes(words)
+
+
+def pack_bools(items: Collection[Any]) -> bytes:
+    """Return the encoding of the elements of an array of bools. Raises `XdrError`."""
+    if len(items) > _MAX_SHORT_BOOLS and are_members(items, BOOLS):
+        return pack_chars(bytes(items), signed=False)  # faster than `struct`
+    return b"".join([b"\0\0\0\1" if to_bool(item) else b"\0\0\0\0" for item in items])
 
 
 def unpack_chars(words: bytes) -> bytes:
