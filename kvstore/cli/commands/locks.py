@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
     from kvstore.cli.base.arguments import CommandParser
     from kvstore.cli.base.exit_codes import StopSignal
+    from kvstore.cli.base.store import LowLevelStore
     from kvstore.client._generated.locks import HeldLock
     from kvstore.client.results import LeaseInfo
 
@@ -311,21 +312,30 @@ def run_lease_timetolive(options: argparse.Namespace) -> ExitCode:
     return ExitCode.SUCCESS
 
 
-def _read_leases(options: argparse.Namespace) -> list[LeaseInfo]:
+def _read_leases(options: argparse.Namespace, *, ids_only: bool) -> list[LeaseInfo]:
     """Return the leases. A policy hides some without denying the call, so try the key first."""
+    from kvstore.client.calls.leases import page
+
+    def read_pages(store: LowLevelStore) -> list[LeaseInfo]:
+        leases, has_more = store.run(page(0, ids_only=ids_only))
+        while has_more:
+            infos, has_more = store.run(page(leases[-1].lease, ids_only=ids_only))
+            leases += infos
+        return leases
+
     if options.cluster_key_file:
         try:
             with open_store_as_operator(options) as store:
-                return list(store.leases())
+                return read_pages(store)
         except PermissionDeniedError as error:
             print_message(f"warning: a policy may hide some leases from you: {error}")
     with open_store(options) as store:
-        return list(store.leases())
+        return read_pages(store)
 
 
 def run_lease_list(options: argparse.Namespace) -> None:
     """Print all leases that the user may see."""
-    leases = _read_leases(options)
+    leases = _read_leases(options, ids_only=options.output not in {"json", "table"})
     if options.output == "json":
         write_json([_lease_as_json(lease.lease, lease.granted_ttl, lease.ttl) for lease in leases])
     elif options.output == "table":

@@ -241,6 +241,17 @@ def test_default_durability_from_environment() -> None:
     assert calls["PUT"][0].wait == kv.KV_WAIT_QUORUM
 
 
+@pytest.mark.parametrize("output", [[], ["-o", "json"], ["-o", "table"]])
+def test_lease_list_asks_for_ttls_only_to_print_them(output: list[str]) -> None:
+    first = kv.kv_lease_info(lease=1, granted_ttl_ms=9000, ttl_ms=5000)
+    pages = [{"leases": (first,), "more": True}, {"leases": LEASES, "more": False}]
+    result, calls = run_scripted({"LEASE_LIST": pages}, "lease", "list", *output)
+    assert 0 < result.stdout.index(b"0000000000000001") < result.stdout.index(b"32695410dcc0ca06")
+    assert [call.after for call in calls["LEASE_LIST"]] == [0, 1]
+    for call in calls["LEASE_LIST"]:  # older nodes would refuse a critical extension
+        assert [ext.critical for ext in call.header.extensions] == ([] if output else [False])
+
+
 def test_txn_as_json_and_table() -> None:
     output = json.loads(run_scripted(FAILED_TXN, "txn", "-o", "json", stdin=TXN)[0].stdout)
     assert (output["succeeded"], output["results"][0]["get"]["items"][0]["value"]) == (False, "x")

@@ -11,8 +11,10 @@ import pytest
 
 from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
+from kvstore.client.calls import leases as lease_calls
 from kvstore.engine.errors import NodeError
 from kvstore.engine.etcd.leases import LIST_BATCH, EtcdLeases
+from kvstore.service.in_process_calls import HEADER
 from kvstore.service.lease_rights import LeaseRights
 from kvstore.service.policy import Operation, parse_policy
 from tests.kvstore.engine.etcd.fake_client import soon
@@ -52,12 +54,14 @@ class FakeEtcd:
             return pb.LeaseTimeToLiveResponse(ID=lease, TTL=-1)
         return pb.LeaseTimeToLiveResponse(ID=lease, TTL=5, grantedTTL=9, keys=[self.keys[lease]])
 
-    async def list_all(self, rights: Any = None) -> list[int]:
+    async def list_all(self, rights: Any = None, *, ids_only: bool = False) -> list[int]:
         """Read all pages, as a client does."""
         client = Mock(call=self.call, call_urgently=self.call)
         leases, ids = EtcdLeases(client, self.call, AsyncMock(), "/kv/"), [0]
         while True:
-            page = await leases.list_after(Mock(wait_deadline=soon()), ids[-1], rights)
+            arg = lease_calls.page(ids[-1], ids_only=ids_only).make_arguments(HEADER)
+            call = Mock(wait_deadline=soon(), header=arg.header)
+            page = await leases.list_after(call, arg.after, rights)
             assert len(page.leases) <= kv.KV_LEASES_MAX
             ids += [info.lease for info in page.leases]
             if not (page.more and page.leases):
@@ -69,6 +73,18 @@ async def test_listing_has_long_pages_and_skips_expired_lease() -> None:
     etcd.expired = 1000
     assert await etcd.list_all() == [lease for lease in etcd.keys if lease != 1000]
     assert (etcd.calls["LeaseLeasesRequest"], etcd.max_in_flight) == (3, LIST_BATCH)
+
+
+@pytest.mark.parametrize(("count", "pages"), [(0, 1), (1000, 1), (1001, 2), (COUNT, 3)])
+async def test_listing_of_ids_takes_one_call_per_page(count: int, pages: int) -> None:
+    etcd = FakeEtcd()
+    etcd.keys = dict.fromkeys(range(count, 0, -1), b"")  # etcd sorts by expiry, not by id
+    assert await etcd.list_all(ids_only=True) == sorted(etcd.keys)
+    assert etcd.calls == {"LeaseLeasesRequest": pages}
+
+
+async def test_listing_of_ids_obeys_policy() -> None:
+    assert await FakeEtcd(7, COUNT).list_all(RIGHTS, ids_only=True) == [7, COUNT]
 
 
 async def test_hidden_leases_are_not_read_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
