@@ -1,9 +1,11 @@
-"""The client takes over from the shortcut of `kvctl put`, and the write happens at most once."""
+"""The client takes over from the shortcut of `kvctl put` or `del`, and writes at most once."""
 
 from __future__ import annotations
 
 import re
+import signal
 import socket
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,15 +13,19 @@ from subprocess import CompletedProcess
 
 import pytest
 
+from kvstore._generated import kv
 from kvstore.cli import sent_calls
 from kvstore.cli.main import PROGRAM
 from kvstore.cli.quick_call import quick_call
 from kvstore.client.connect import connect
 from tests.kvstore.cli.scripted_server import commit, serving
 from tests.kvstore.client.fake_cluster import Cluster
-from tests.support.environment.network_namespaces import run_in_process
+from tests.kvstore.cluster import started
+from tests.support.environment.network_namespaces import command, run_in_process
 
 OK = "OK (replicated to 3 nodes)\n"
+
+DELETED = {"commit": commit(1), "seen_revision": 6, "deleted": kv.kv_deleted(1, ())}
 
 
 @pytest.fixture(autouse=True)
@@ -34,9 +40,9 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-def put(servers: str, *, is_quick: bool = True) -> CompletedProcess[str]:
+def run_client(servers: str, line: str, *, is_quick: bool = True) -> CompletedProcess[str]:
     """Run the client, after a shortcut that has failed if `is_quick`."""
-    words = [f"--server={servers}", "put", "k", "v"]
+    words = [f"--server={servers}", *line.split()]
     assert not is_quick or quick_call(words) is None
     return run_in_process(PROGRAM.run, *words)
 
@@ -60,32 +66,71 @@ def count_writes(cluster: Cluster) -> int:
         ("pass unknown_result forget_sessions", 3, "may have happened", 1),
     ],
 )
-def test_errors_are_those_of_client(faults: str, code: int, text: str, writes: int) -> None:
+@pytest.mark.parametrize("line", ["put k v", "del k"])
+def test_errors_are_those_of_client(
+    line: str, faults: str, code: int, text: str, writes: int
+) -> None:
     outputs = []
     for is_quick in (True, False):
         with Cluster() as cluster:
+            with connect(cluster.servers, timeout=60) as store:
+                store.put("k", "old")
             cluster.nodes[0].faults.extend(faults.split())
-            result = put(cluster.nodes[0].address, is_quick=is_quick)
-            assert (result.returncode, count_writes(cluster)) == (code, writes)
+            result = run_client(cluster.nodes[0].address, line, is_quick=is_quick)
+            key_version = 1 - writes if line == "del k" else 1 + writes
+            assert (result.returncode, count_writes(cluster)) == (code, key_version)
         assert text in result.stderr
         outputs.append((result.stdout, re.sub(r"session \d+", "session", result.stderr)))
     assert outputs[0] == outputs[1]
 
 
-def test_slow_put_is_not_sent_again() -> None:
+@pytest.mark.parametrize(
+    ("line", "procedure", "reply", "output"),
+    [
+        ("put k v", "PUT", {"commit": commit(3), "previous": None}, OK),
+        ("del k", "DELETE", DELETED, "1\n"),
+    ],
+)
+def test_slow_write_is_not_sent_again(
+    line: str, procedure: str, reply: dict[str, object], output: str
+) -> None:
     def reply_after_handover(_: object) -> dict[str, object]:
         while not has_handed_over:
             time.sleep(0.01)
-        return {"commit": commit(1), "previous": None}
+        return reply
 
     has_handed_over = False
-    with serving({"PUT": reply_after_handover}) as (server, scripted):
+    with serving({procedure: reply_after_handover}) as (server, scripted):
         try:
-            assert quick_call([f"--server={server}", "put", "k", "v"]) is None
+            assert quick_call([f"--server={server}", *line.split()]) is None
         finally:
             has_handed_over = True
-        assert put(server, is_quick=False).returncode == 0
-    assert len(scripted.calls["PUT"]) == 1
+        result = run_client(server, line, is_quick=False)
+    assert (result.returncode, result.stdout, len(scripted.calls[procedure])) == (0, output, 1)
+
+
+def test_delete_of_missing_pattern_gives_hint(cluster: Cluster) -> None:
+    result = run_client(cluster.servers, "del k*")
+    assert (result.returncode, result.stdout) == (0, "0\n")
+    assert "* is not a wildcard" in result.stderr
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("options", [[], ["--timeout=60"]], ids=["shortcut", "client"])
+def test_interrupted_delete_reports_no_count(options: list[str], number: int) -> None:
+    def interrupt(_: object) -> dict[str, object]:
+        has_started.wait()
+        process.send_signal(number)
+        return DELETED
+
+    has_started = threading.Event()
+    with (
+        serving({"DELETE": interrupt}) as (server, scripted),
+        started(command("kvctl"), "--server", server, *options, "del", "k") as process,
+    ):
+        has_started.set()
+        assert process.communicate(timeout=60) == ("", "")
+    assert (process.returncode, len(scripted.calls["DELETE"])) == (-number, 1)
 
 
 def test_silent_node_gets_keepalive_call(cluster: Cluster) -> None:

@@ -40,7 +40,7 @@ OPERATIONS: dict[str, set[str]] = {
     "blocking": _LIBRARY,
     "asyncio": _LIBRARY,
     "c": _LIBRARY,
-    "kvctl": {"tls"},
+    "kvctl": {"delete", "tls"},
 }
 """Each client's operations besides get and put. A scenario skips a client that lacks one it needs.
 
@@ -348,7 +348,7 @@ sys.exit(kvctl())
 
 
 class Kvctl(Client):
-    """`kvctl get` and `kvctl put` with at most `--server`, so that they take the shortcut.
+    """`kvctl get`, `put` and `del` with at most `--server`, so that they take the shortcut.
 
     Options become variables. The shortcut must notice those, and leave the call to the full client.
     """
@@ -374,9 +374,13 @@ class Kvctl(Client):
         return decode(result.stdout).removesuffix("\n")
 
     def get(self, key: str) -> str | None:
-        return self._run("get", key)
+        return self._run("get", "--", key)
 
     def put(self, key: str, value: str, *, ttl: float = 0, if_revision: int | None = None) -> int:
         assert (ttl, if_revision) == (0, None)
-        assert str(self._run("put", key, value)).startswith("OK")
+        assert str(self._run("put", "--", key, value)).startswith("OK")
         return 0
+
+    def delete(self, key: str, *, if_revision: int | None = None) -> bool:
+        assert if_revision is None
+        return {"0": False, "1": True}[str(self._run("del", "--", key))]

@@ -215,6 +215,83 @@ def test_each_write_counts_once_while_leaders_are_killed(scene: Scene) -> None:
         assert scene.count_writes() == 2 * count
 
 
+# ---------------------------------------------------------------------- deletes
+
+
+@scenario("delete")
+def test_delete_tells_whether_the_key_existed(scene: Scene) -> None:
+    """The leader and the followers give the same answers, and keys below the key stay."""
+    scene.witness.put(scene.key + "below", "v")
+    for proxy in scene.proxies:
+        scene.witness.put(scene.key, "v")
+        client = scene.connect(proxy.address)
+        assert (client.delete(scene.key), client.delete(scene.key)) == (True, False)
+    assert scene.witness.count(prefix=scene.key) == 1
+
+
+@scenario("delete")
+@pytest.mark.parametrize("loss", ["call", "reply"])
+@pytest.mark.never_retried
+def test_delete_is_retried_with_the_same_number(scene: Scene, loss: Loss) -> None:
+    scene.witness.put(scene.key, "v")
+    lose_everywhere(scene, "KV_DELETE", loss)
+    assert scene.connect().delete(scene.key)
+    deletes = scene.received("KV_DELETE")
+    assert (scene.count_writes(), len(numbers(deletes))) == (0, 1)
+    assert len(deletes) > 1
+
+
+@scenario("delete")
+@pytest.mark.parametrize("fault", ["closes", "hangs"])
+@pytest.mark.never_retried
+def test_retried_delete_spares_a_newer_value(scene: Scene, fault: str) -> None:
+    first = scene.proxies[0]
+
+    def put_again() -> None:
+        scene.witness.put(scene.key, "newer")
+        if fault == "hangs":
+            first.hang()
+
+    scene.witness.put(scene.key, "v")
+    has_put = first.intercept("KV_DELETE", put_again, lose="reply")
+    assert scene.connect().delete(scene.key)
+    assert has_put.wait(PATIENCE)
+    assert scene.count_writes() == 1
+
+
+@scenario("delete", on=MEMORY)
+@pytest.mark.never_retried
+def test_doubtful_delete_is_not_repeated_in_a_new_session(scene: Scene) -> None:
+    scene.witness.put(scene.key, "v")
+    scene.proxies[0].intercept("KV_DELETE", scene.evict_sessions, lose="reply")
+    with fails(errors.SessionExpiredError, may_have_happened=True):
+        scene.connect().delete(scene.key)
+    assert (scene.count_writes(), len(numbers(scene.received("KV_DELETE")))) == (0, 1)
+
+
+@scenario("delete")
+def test_lock_key_is_not_deleted(scene: Scene) -> None:
+    with scene.witness.lock(scene.kind, ttl=600) as held_lock:
+        with fails(errors.InvalidRequestError, "lock"):
+            scene.connect().delete(decode(held_lock.key))
+        assert scene.witness.get(held_lock.key) is not None
+
+
+@scenario("delete", on=REAL)
+@pytest.mark.never_retried
+def test_delete_finds_its_key_although_the_leader_is_killed(scene: Scene) -> None:
+    cluster = scene.engine.cluster
+    scene.witness.put(scene.key, "v")
+    number = cluster.leader() if scene.engine.name == "raft" else 1
+    first = {proxy.target: proxy for proxy in scene.proxies}[cluster.nodes[number].server]
+    kill = partial(scene.together, cluster.nodes[number].kill)
+    is_killed = first.intercept("KV_DELETE", kill, lose="reply")
+    is_deleted = scene.connect(f"{first.address},{scene.servers}").delete(scene.key)
+    assert is_killed.wait(PATIENCE)
+    scene.together(partial(cluster.start, number))
+    assert (is_deleted, scene.count_writes()) == (True, 0)
+
+
 @contextmanager
 def full_etcd(directory: Path) -> Iterator[EtcdNodes]:
     """Yield a node whose etcd has no space left. Each client has a key with its name."""
