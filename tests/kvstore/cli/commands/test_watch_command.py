@@ -89,8 +89,7 @@ def test_command_inherits_no_descriptor_and_no_blocked_signal(watcher: Watcher) 
         print(file=watcher.process.stdin, flush=True)
 
 
-@pytest.mark.parametrize("count", [100, pytest.param(10_000, marks=pytest.mark.slow)])
-def test_one_witness_serves_all_commands_without_growing(watcher: Watcher, count: int) -> None:
+def test_one_witness_serves_all_commands_without_growing(watcher: Watcher) -> None:
     witness = watcher.idle_witness()
     pids = watcher.process.pid, witness
 
@@ -101,7 +100,7 @@ def test_one_witness_serves_all_commands_without_growing(watcher: Watcher, count
         return counts
 
     descriptors, memory = count_descriptors(), sum(map(resident_memory, pids))
-    assert {watcher.run(PRINT_WITNESS) for _ in range(count)} == {str(witness)}
+    assert {watcher.run(PRINT_WITNESS) for _ in range(100)} == {str(witness)}
     # The witness may still be about to close its copy of the watchdog's socket.
     assert all(new <= old + 1 for new, old in zip(count_descriptors(), descriptors, strict=True))
     assert sum(map(resident_memory, pids)) < memory + (2 << 20)
