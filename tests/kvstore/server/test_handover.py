@@ -6,6 +6,7 @@ import asyncio
 import subprocess
 import sys
 from collections.abc import Collection
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,8 +14,10 @@ from unittest.mock import Mock
 
 import pytest
 
-import kvstore
 from kvstore._generated import kv
+from kvstore.client.calls import reads
+from kvstore.client.connect import parse_store_arguments
+from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.engine.errors import NodeError
 from kvstore.engine.results import MemberView
 from kvstore.server import raft_backend
@@ -172,14 +175,18 @@ main.main()
 
 
 def test_status_shows_that_a_node_is_stopping(tmp_path: Path) -> None:
+    def is_reported(ready: str) -> bool:
+        with closing(FlowDriver(addresses, settings)) as driver:
+            return driver.run(reads.status(), READY_WITHIN).properties["ready"] == ready
+
     (port,) = free_ports(1)
+    addresses, _, settings = parse_store_arguments(f"localhost:{port}")
     options = ["--id=1", f"--port={port}", f"--data-dir={tmp_path}", "--no-rpcbind"]
     command = [sys.executable, "-c", KVD_THAT_LINGERS, *options, "--cache-size=0"]
     with subprocess.Popen(command, env=ENVIRONMENT) as node:
         try:
-            with kvstore.connect(f"localhost:{port}", timeout=READY_WITHIN) as store:
-                assert within(PATIENCE, lambda: store.status().properties["ready"] == "yes")
-                node.terminate()
-                assert within(PATIENCE, lambda: store.status().properties["ready"] == "no")
+            assert within(PATIENCE, lambda: is_reported("yes"))
+            node.terminate()
+            assert within(PATIENCE, lambda: is_reported("no"))
         finally:
             node.kill()
