@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
@@ -93,8 +94,7 @@ class Cluster:
 
     def stop(self) -> None:
         """Stop all nodes. Their data stays."""
-        for node in self.nodes:
-            node.stop(cluster.GRACE)
+        _stop(self.nodes)
 
     @property
     def tls(self) -> TlsOptions | None:
@@ -116,11 +116,18 @@ class Cluster:
         node = self.nodes.pop()
         with self._admin() as admin:
             admin.remove_member(node.id)
-        node.stop(cluster.GRACE)
+        _stop([node])
         shutil.rmtree(node.directory)
 
     def _admin(self) -> Admin:
         return Admin(self.leader.address, key=read_key(self._key), timeout=JOIN_TIMEOUT)
+
+
+def _stop(nodes: Sequence[LocalNode]) -> None:
+    for node in nodes:
+        node.send_signal(signal.SIGTERM)
+    for node in nodes:
+        node.wait_or_kill(cluster.GRACE)
 
 
 class Cpu(NamedTuple):
