@@ -20,6 +20,7 @@ from kvstore.client.calls.retry import (
     RetryPlan,
 )
 from kvstore.errors import KvError
+from kvstore.service.health import RETRY_AFTER_MS
 
 A, B, C = "tcp://a:1", "tcp://b:1", "tcp://c:1"
 
@@ -384,3 +385,18 @@ def test_unrepeatable_change_gets_whole_timeout() -> None:
     step = make_plan(NodeSelector([A, B]), repeatable=False, deadline=100.0).next(0.0)
     assert isinstance(step, Attempt)
     assert step.seconds == 100.0
+
+
+def test_pauses_for_starting_node_begin_short_and_grow() -> None:
+    """A long first pause would take as long as the rest of a cluster's restart."""
+    error = errors.UnavailableError("starting")
+    error.retry_after = RETRY_AFTER_MS / 1000
+    plan = RetryPlan(NodeSelector([A]), 60.0, is_write=False, repeatable=True, random=lambda: 0.5)
+    pauses = []
+    while len(pauses) < 8:
+        if isinstance(step := plan.next(0.0), Sleep):
+            pauses.append(step.seconds)
+        else:
+            plan.record_error(error, 0.0)
+    assert sum(pauses[:4]) < 0.25
+    assert pauses[-1] == 0.5
