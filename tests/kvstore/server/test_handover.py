@@ -8,9 +8,8 @@ import sys
 from collections.abc import Collection
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -21,7 +20,11 @@ from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.engine.errors import NodeError
 from kvstore.engine.results import MemberView
 from kvstore.server import raft_backend
-from kvstore.server.raft_backend import TRANSFER_SECONDS, transfer_leadership
+from kvstore.server.raft_backend import (
+    TRANSFER_SECONDS,
+    fail_calls_without_majority,
+    transfer_leadership,
+)
 from tests.kvstore.cluster import ENVIRONMENT, READY_WITHIN, within
 from tests.support.environment.ports import free_ports
 
@@ -41,7 +44,7 @@ class Leader:
         self.steps: list[tuple[str, int]] = []
         self.lost_at: dict[tuple[str, int], Collection[int]] = {}
         """The members whose connections are lost as a step begins."""
-        self.replica = SimpleNamespace(cluster_view=self)
+        self.replica = Mock(cluster_view=self)
 
     async def stop(self) -> None:
         async with asyncio.timeout(PATIENCE):
@@ -151,6 +154,17 @@ async def test_former_leader_does_not_wait_for_stopped_members(step: str, lost: 
     leader.lost_at[step, 2] = lost
     await leader.stop()
     assert (step, 2) in leader.steps
+
+
+async def test_calls_in_flight_fail_only_once_the_majority_has_gone() -> None:
+    node: Any = Leader(5)
+    node.lost.update({2, 3})
+    task = asyncio.create_task(fail_calls_without_majority(node))
+    await asyncio.sleep(0.05)
+    assert node.replica.method_calls == []
+    node.lost.add(4)
+    await asyncio.wait_for(task, PATIENCE)
+    assert node.replica.method_calls == [call.stop(), call.abort_changes()]
 
 
 @pytest.mark.slow
