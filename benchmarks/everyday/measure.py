@@ -11,9 +11,9 @@ from benchmarks.interleave import median_round
 
 SECONDS = 0.06
 """How long a side should work in each round. Short jobs are repeated."""
-ROUNDS = 5
-LONG_JOB = 0.4
-"""Seconds from which a job gets only three rounds."""
+ROUNDS = 3
+LONG_JOB = 0.2
+"""Seconds from which a job needs no warm-up, so that its calibration counts as a round."""
 
 
 class Cost(NamedTuple):
@@ -66,11 +66,10 @@ def compare(use: Use, *, quick: bool) -> Comparison:
         return Comparison(use, use.ours(1), use.theirs(1))
     (our_count, our_cost), (their_count, their_cost) = _calibrate(use.ours), _calibrate(use.theirs)
     is_long = max(our_cost.elapsed, their_cost.elapsed) > LONG_JOB
-    # A long job needs no warm-up, so its calibration is the first of its rounds.
     rounds = [Comparison(use, our_cost, their_cost)] if is_long else []
     rounds += [
         Comparison(use, _cost_of_one(use.ours, our_count), _cost_of_one(use.theirs, their_count))
-        for _ in range(2 if is_long else ROUNDS)
+        for _ in range(ROUNDS - len(rounds))
     ]
     return median_round(rounds, lambda comparison: comparison.ratio)
 

@@ -112,7 +112,7 @@ def _calls(directory: Path) -> Iterator[Use]:
         high, low = divmod(int(ports["tcp"]), 256)
         rpcinfo = f"rpcinfo -a 127.0.0.1.{high}.{low} -T tcp {ECHO_PROGRAM} 1"
         address = f"127.0.0.1:{ports['tcp']}"
-        ping = f"rpcgen-py ping tcp://{address} {ECHO_PROGRAM} 1"
+        ping = f"rpcgen-py ping -c 1 tcp://{address} {ECHO_PROGRAM} 1"
         yield _command(directory, "ping", "1 call", ping, rpcinfo)
         call = f"rpcgen-py call {address} echo.x ECHO '\"00\"'"
         yield _command(directory, "call", "1 call", call, rpcinfo)
