@@ -6,9 +6,8 @@ The parser reads the tokens through a `Cursor`, which can skip a definition afte
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 from _sunrpc_stdlib.pickling import PicklableError
 from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM
@@ -29,8 +28,7 @@ _NUMBER: Final = re.compile(r"0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*")
 _PUNCTUATORS: Final = frozenset("{}()[]<>=,;:*+-/%&|^~")
 
 
-@dataclass(frozen=True, slots=True)
-class Token:
+class Token(NamedTuple):
     """One token of the language. The `text` of a string or character has no quotes.
 
     `macro` is the name of the macro that produced the token, if any.

@@ -524,7 +524,8 @@ class TypeParser:
         declaration = self.declaration(expected_name)
         text = self.cursor.text_since(index, declaration.name)
         end = self.cursor.expect(";", f"';' after '{text}'")
-        return replace(declaration, doc=self._doc(start, end))
+        doc = self._doc(start, end)
+        return replace(declaration, doc=doc) if doc else declaration
 
 
 def _void_declaration(position: Position) -> ast.Declaration:
