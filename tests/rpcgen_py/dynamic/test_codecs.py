@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import struct
 import threading
@@ -10,6 +11,8 @@ from typing import Any
 
 import pytest
 import xdrlib3
+from hypothesis import given
+from hypothesis import strategies as st
 
 from rpcgen_py import xdr_types
 from rpcgen_py.cli.main import main
@@ -431,3 +434,14 @@ def test_xdrlib3_reads_and_writes_numbers(monkeypatch: pytest.MonkeyPatch) -> No
     assert decode_at({}, integer, bytes(4), 0, 4)[0] == 7
     # Arrays are read at once, which is much faster.
     assert decode({}, xdr_types.FixedArray(integer, 2), bytes(8)) == [0, 0]
+
+
+TEXTS = st.text(st.characters(codec="utf-8", exclude_characters=[*map(chr, range(0x7F, 0xA0))]))
+SCALARS = (
+    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False)
+)
+
+
+@given(st.recursive(SCALARS | TEXTS, lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner)))
+def test_indented_json_is_that_of_the_json_module(value: object) -> None:
+    assert dumps(value, indent=2) == json.dumps(value, indent=2, ensure_ascii=False)
