@@ -167,7 +167,7 @@ class Commands:
 
     def coordination(self) -> Iterator[Use]:
         """Yield the uses of leases and locks. Call it while the stores have no leases."""
-        for count, new_count in (1, 1), (LEASES, LEASES - 1):
+        for count, new_count in (10, 10), (LEASES, LEASES - 10):
             for store in (self.kvd, self.etcd) * new_count:
                 store.grant_lease()
             yield self._use("lease list", f"{count} leases", "lease list")

@@ -127,11 +127,14 @@ def _calls(directory: Path) -> Iterator[Use]:
 
 
 def _echo(client: Sequence[str | Path], length: int) -> Side:
-    """Return the side for a client that times its calls, which keep its one core busy."""
+    """Return the side for a client that times its calls, which keep its one core busy.
+
+    Each job is the average of so many calls that starting the client is worth it.
+    """
     calls = 10 if length > 1_000_000 else 1000
 
     def side(count: int) -> Cost:
-        output = subprocess.check_output([*client, str(count * calls), str(length)])
-        return Cost(float(output), float(output))
+        seconds = float(subprocess.check_output([*client, str(count * calls), str(length)])) / calls
+        return Cost(seconds, seconds)
 
     return side

@@ -193,7 +193,7 @@ def _jobs(sizes: Sizes) -> Iterator[Job]:
     for count in sizes.few, sizes.many:
         for operation in "watch", "list", "get_many":
             yield Job(operation, _prefix(count), count, f"{count:,} keys")
-    for count in 1, TXN_SIZE:
+    for count in 2, TXN_SIZE:
         yield Job("txn", "txn/", count, f"{count} keys")
     yield Job("lease", "unused", 0, "1 lease")
     yield Job("lock", "lock", 0, "1 lock")
