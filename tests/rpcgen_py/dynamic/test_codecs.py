@@ -436,7 +436,9 @@ def test_xdrlib3_reads_and_writes_numbers(monkeypatch: pytest.MonkeyPatch) -> No
     assert decode({}, xdr_types.FixedArray(integer, 2), bytes(8)) == [0, 0]
 
 
-TEXTS = st.text(st.characters(codec="utf-8", exclude_characters=[*map(chr, range(0x7F, 0xA0))]))
+TEXTS = st.text(
+    st.characters(exclude_characters=[*map(chr, range(0x7F, 0xA0))]) | st.just("\udc89")
+)
 SCALARS = (
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False)
 )
