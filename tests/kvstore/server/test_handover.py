@@ -17,6 +17,7 @@ from kvstore._generated import kv
 from kvstore.client.calls import reads
 from kvstore.client.connect import parse_store_arguments
 from kvstore.client.drivers.sync_driver import FlowDriver
+from kvstore.engine.cluster.peers.channels import CONNECTION_LOST
 from kvstore.engine.errors import NodeError
 from kvstore.engine.results import MemberView
 from kvstore.server import raft_backend
@@ -40,11 +41,13 @@ class Leader:
         self.ids = range(1, size + 1)
         self.stopping = stopping
         self.lost: set[int] = set()
+        self.reset: set[int] = set()
+        """The members to which no attempt to reconnect has failed yet."""
         self.is_leader = True
         self.steps: list[tuple[str, int]] = []
         self.lost_at: dict[tuple[str, int], Collection[int]] = {}
         """The members whose connections are lost as a step begins."""
-        self.replica = Mock(cluster_view=self)
+        self.replica = Mock(cluster_view=self, is_only_voter=False)
 
     async def stop(self) -> None:
         async with asyncio.timeout(PATIENCE):
@@ -63,7 +66,7 @@ class Leader:
         return [
             MemberView(n, "", voter=True, reachable=True, match_index=0, problem=problem)
             for n in self.ids
-            for problem in ["the connection was lost" if n in self.lost else ""]
+            for problem in ["refused" if n in self.lost else CONNECTION_LOST * (n in self.reset)]
         ]
 
     def is_majority(self, condition: Any) -> bool:
@@ -154,6 +157,29 @@ async def test_former_leader_does_not_wait_for_stopped_members(step: str, lost: 
     leader.lost_at[step, 2] = lost
     await leader.stop()
     assert (step, 2) in leader.steps
+
+
+@without_deadline
+async def test_handover_waits_for_connections_that_were_reset() -> None:
+    leader = Leader()
+    leader.reset.update({2, 3})
+    asyncio.get_running_loop().call_later(0.1, leader.reset.clear)
+    await leader.stop()
+    assert leader.offers() == [2]
+
+
+@without_deadline
+async def test_unanswered_status_leaves_time_for_the_next_member() -> None:
+    class LeaderWithSilentPeer(Leader):
+        async def query_member(self, member: int, *arguments: Any) -> Any:
+            if member == 2:
+                assert arguments[-1] <= TRANSFER_SECONDS / 2
+                raise NodeError(kv.KV_DEADLINE, "no reply")
+            return await super().query_member(member)
+
+    leader = LeaderWithSilentPeer()
+    await leader.stop()
+    assert leader.offers() == [3]
 
 
 async def test_calls_in_flight_fail_only_once_the_majority_has_gone() -> None:

@@ -107,6 +107,9 @@ class MemberChannels:
         await asyncio.gather(self.raft_channel.close(), self.bulk_channel.close())
 
 
+CONNECTION_LOST: Final = "the connection was lost"
+"""The problem of a channel until its first attempt to reconnect has ended."""
+
 _GOSSIP_INTERVAL: Final = 1.0
 """Seconds between two exchanges of reports about the members."""
 _MIN_PAUSE: Final = 0.02
@@ -238,7 +241,7 @@ class MemberChannel:
                 with suppress(NotSentError, ReplyError):
                     await context.gossip.exchange(connection, self._node_id)
                     context.on_found(reply.hello)
-            self._set_problem("the connection was lost")
+            self._set_problem(CONNECTION_LOST)
             return True
         finally:
             if self.connection is not None:
