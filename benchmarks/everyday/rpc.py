@@ -127,14 +127,12 @@ def _calls(directory: Path) -> Iterator[Use]:
 
 
 def _echo(client: Sequence[str | Path], length: int) -> Side:
-    """Return the side for a client that times its calls, which keep its one core busy.
-
-    Each job is the average of so many calls that starting the client is worth it.
-    """
-    calls = 10 if length > 1_000_000 else 1000
+    """Return the side for a client that times its calls, which keep its one core busy."""
+    min_calls = 10 if length > 1_000_000 else 2000  # starting the client for fewer is not worth it
 
     def side(count: int) -> Cost:
-        seconds = float(subprocess.check_output([*client, str(count * calls), str(length)])) / calls
+        calls = max(count, min_calls)
+        seconds = float(subprocess.check_output([*client, str(calls), str(length)])) * count / calls
         return Cost(seconds, seconds)
 
     return side
