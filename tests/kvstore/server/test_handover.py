@@ -43,7 +43,7 @@ class Leader:
         self.lost: set[int] = set()
         self.reset: set[int] = set()
         """The members to which no attempt to reconnect has failed yet."""
-        self.is_leader = True
+        self.is_leader, self.term = True, 1
         self.steps: list[tuple[str, int]] = []
         self.lost_at: dict[tuple[str, int], Collection[int]] = {}
         """The members whose connections are lost as a step begins."""
@@ -79,7 +79,7 @@ class Leader:
 
     async def transfer_leadership(self, to: int, deadline: float) -> None:
         await self._call("offer", to)
-        self.is_leader = False
+        self.is_leader, self.term = False, 2
 
     async def has_quorum(self, seconds: float) -> bool:
         await self._call("read", self.offers()[-1])
@@ -180,6 +180,15 @@ async def test_unanswered_status_leaves_time_for_the_next_member() -> None:
     leader = LeaderWithSilentPeer()
     await leader.stop()
     assert leader.offers() == [3]
+
+
+@without_deadline
+async def test_leader_that_steps_down_waits_for_no_successor() -> None:
+    """It does so if its followers are frozen, and the term then stays the same."""
+    leader = Leader(stopping={2, 3})
+    asyncio.get_running_loop().call_later(0.1, setattr, leader, "is_leader", False)
+    await leader.stop()
+    assert {step for step, _ in leader.steps} <= {"status"}
 
 
 async def test_calls_in_flight_fail_only_once_the_majority_has_gone() -> None:
