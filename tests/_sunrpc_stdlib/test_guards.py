@@ -22,7 +22,7 @@ import kvstore
 from ipc_suite import HashTable, Mutex
 from ipc_suite.base.named_object import clean
 from rpcgen_py import AuthSys, Hook, Server, connect, connect_async, load, require_auth_sys
-from rpcgen_py.runtime.errors import ReplyTimeout
+from rpcgen_py.runtime.errors import ReplyTimeout, SendTimeout
 from sunrpc_calc._generated.calc import CALC_V1AsyncClient, CALC_V1Client, CALC_V1Server, operands
 from tests.rpcgen_py.runtime.transport.harness import hosting
 
@@ -97,6 +97,10 @@ def silent_server() -> Iterator[str]:
         yield f"udp://127.0.0.1:{sock.getsockname()[1]}"
 
 
+TIMEOUTS = (ReplyTimeout, SendTimeout)
+"""On a busy machine, a short timeout can pass before the call is sent."""
+
+
 def test_timeout_belongs_to_one_client(silent_server: str) -> None:
     class Impatient(CALC_V1Client):
         def __init__(self, connection: Any) -> None:
@@ -107,12 +111,12 @@ def test_timeout_belongs_to_one_client(silent_server: str) -> None:
         changed = CALC_V1Client(connection, auth=AuthSys(5, 5))
         changed.timeout = 0.01
         for client in changed, Impatient(connection):
-            with pytest.raises(ReplyTimeout):
+            with pytest.raises(TIMEOUTS):
                 client.ADD(operands(5, 3))
         assert connection.timeout == 3600
         unchanged = CALC_V1Client(connection)
         connection.timeout = 0.01
-        with pytest.raises(ReplyTimeout):
+        with pytest.raises(TIMEOUTS):
             unchanged.ADD(operands(5, 3))
 
 
@@ -137,7 +141,7 @@ def test_subclass_can_declare_timeout(silent_server: str) -> None:
         with client:
             assert client.timeout == timeout
             client.timeout = 0.01
-            with pytest.raises(ReplyTimeout):
+            with pytest.raises(TIMEOUTS):
                 client.ADD(operands(5, 3))
 
 
@@ -194,7 +198,7 @@ async def test_option_meets_computed_timeout(silent_server: str) -> None:
         blocking = subclass(CALC_V1Client, timeout=make())
         with blocking(silent_server, timeout=3600) as client:
             assert callable(client.timeout) or client.timeout == 3600
-            with pytest.raises(ReplyTimeout):
+            with pytest.raises(TIMEOUTS):
                 client.ADD(operands(5, 3), timeout=0.01)
         asynchronous = subclass(CALC_V1AsyncClient, timeout=make())
         async with asynchronous(silent_server, timeout=3600) as client:
@@ -229,7 +233,7 @@ def test_patched_timeout_applies_and_is_restored(silent_server: str) -> None:
         inherited, assigned = CALC_V1Client(connection), CALC_V1Client(connection)
         assigned.timeout = 1800
         for client in inherited, assigned:
-            with patch.object(client, "timeout", 0.01), pytest.raises(ReplyTimeout):
+            with patch.object(client, "timeout", 0.01), pytest.raises(TIMEOUTS):
                 client.ADD(operands(5, 3))
         assert (inherited.timeout, assigned.timeout) == (None, 1800)
 
@@ -251,7 +255,7 @@ async def test_timeout_can_be_set_before_connecting(silent_server: str) -> None:
     client = CALC_V1AsyncClient(silent_server, timeout=3600)
     client.timeout = 0.01
     async with client:
-        with pytest.raises(ReplyTimeout):
+        with pytest.raises(TIMEOUTS):
             await client.ADD(operands(5, 3))
 
 

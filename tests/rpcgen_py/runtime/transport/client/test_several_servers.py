@@ -215,7 +215,8 @@ def test_unsuitable_servers_are_skipped(connect: Connecting, closed: str) -> Non
         f"{closed}: Connection refused",
         f"{other_program}: the server does not have this program",
         f"{other_version}: the server only has version 2",
-        f"{web}: the server sent ",
+        f"{web}: ",
+        "the server sent 'HTTP'",  # perhaps even before the call, which changes the beginning
     ):
         assert problem in str(caught.value)
 
