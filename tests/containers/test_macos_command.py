@@ -20,7 +20,7 @@ def test_printed_command_runs_demo(tmp_path: Path) -> None:
         pytest.skip(reason)
     image = f"sunrpc-kv-test-{secrets.token_hex(4)}"
     command = make_on_macos(tmp_path, "-C", PROJECT, "demo").stdout
-    command = command.replace(" python:3.12 ", f" --network=host {image} ")
+    command = command.replace(" python:3.14 ", f" --network=host {image} ")
     build = run("docker", "build", "--network=host", f"--tag={image}", "-", input=DOCKERFILE)
     assert build.returncode == 0, build
     try:
