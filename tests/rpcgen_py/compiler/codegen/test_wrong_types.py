@@ -199,6 +199,7 @@ def test_element_has_one_verdict(compile_text: CompileText, element: str) -> Non
 @settings(deadline=None)
 @example(RandomType("string {}<>", WRAPPERS[:1]))
 @example(RandomType("int {}", [WRAPPERS[2]] * 2))
+@example(RandomType("opaque {}<>", [WRAPPERS[2]]))
 @given(
     st.builds(
         RandomType,
