@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import time
 from collections.abc import Iterable, Iterator
@@ -71,10 +70,9 @@ def _put_when_ready(store: Store) -> None:
 
 
 def _terminate(pids: Iterable[int]) -> None:
-    """Send SIGTERM to all processes at once, and wait until they have exited."""
-    descriptors = [os.pidfd_open(pid) for pid in pids]
-    for descriptor in descriptors:
-        signal.pidfd_send_signal(descriptor, signal.SIGTERM)
-    for descriptor in descriptors:
-        select.select([descriptor], [], [])
-        os.close(descriptor)
+    """Send SIGTERM to all these children at once, and wait until they have exited."""
+    pids = list(pids)
+    for pid in pids:
+        os.kill(pid, signal.SIGTERM)
+    for pid in pids:
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # its `Popen` may still want to reap it

@@ -39,11 +39,21 @@ REMOVED: Final = (
 _PAGE: Final = 4096
 _CREATE_NEW: Final = 0o3000  # IPC_CREAT | IPC_EXCL
 _REMOVE, _STATUS, _GET_VALUE = 0, 2, 12  # commands of semctl(2)
+_CLOSE_ON_EXEC: Final = 1  # MFD_CLOEXEC
 _TITLE: Final = "System V semaphore set"
 
 _c: Final = ctypes.CDLL(None, use_errno=True)
 _c.semctl.argtypes = c_int, c_int, c_int  # and one more, whose type depends on the command
 _c.semtimedop.argtypes = c_int, c_void_p, c_size_t, c_void_p
+
+
+def create_memory_file() -> int:
+    """Return the descriptor of a new file in memory, which has no name. Raises `OSError`."""
+    # Some builds of Python lack `os.memfd_create`.
+    descriptor: int = _c.memfd_create(b"ipc_suite", _CLOSE_ON_EXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 def _check_result(result: int) -> bool:
