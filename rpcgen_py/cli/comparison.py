@@ -112,9 +112,8 @@ class Comparison:
         new_refs = {ref.name: ref for ref in reversed(new_types)}
         common = [ref for ref in old_types if ref not in compared and ref.name in new_refs]
         # `_compare_types` begins a new path at types of the same name, so these need none.
-        self._pairs += [
-            (ref, ref if ref in new_types else new_refs[ref.name], ()) for ref in common
-        ]
+        kept = set(new_types)
+        self._pairs += [(ref, ref if ref in kept else new_refs[ref.name], ()) for ref in common]
         self._compare_pairs()
         compared |= ir.reachable(self._old, common)
         # A type was renamed if a new one has its encoding, and stands for no other old type.
