@@ -28,13 +28,15 @@ NAMES = ("host1", "host2", "host3")
 CLIENT = "host4"
 """A host without a node, for programs that use the store."""
 
-_OWN_DIRECTORIES = """\
+_OWN_DIRECTORIES = f"""\
 for directory in etc usr/local var; do
     own=/run/own/$directory
     mkdir -p $own/files $own/work
     mount -t overlay -o lowerdir=/$directory,upperdir=$own/files,workdir=$own/work own /$directory
 done
-mount --bind "$1" /opt
+python="{Path(sys.base_prefix).resolve()}"
+case "$python" in /opt/*) mount --mkdir --bind -o ro "$python" "$1/${{python#/opt/}}" ;; esac
+mount --rbind "$1" /opt
 cat "$2" >> /etc/hosts
 """
 
