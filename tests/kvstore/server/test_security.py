@@ -303,7 +303,6 @@ def test_tls_is_enabled_without_downtime(tmp_path: Path, certificates: TlsOption
 def fetch_metrics(port: int, tls: TlsOptions) -> str:
     """Return a node's metrics, which need no client certificate."""
     context = ssl.create_default_context(cafile=tls.ca)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # like the guides', our CA lists no key usage
     with urlopen(f"https://localhost:{port}/metrics", context=context, timeout=10) as response:
         return str(response.read().decode())
 
