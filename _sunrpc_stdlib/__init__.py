@@ -12,6 +12,7 @@ For libraries:
 - `threads`: daemon threads, and waits that signals cannot break
 - `uwsgi`: checks of whether that web server lets threads run
 - `cleanup`: asyncio cleanup that survives cancellation
+- `directories`: where a user's data goes, and how a new file's name gets on the disk
 - `text_files`: users' text, however their editors and shells have saved it
 
 For commands and servers:

@@ -56,6 +56,12 @@ def bytes_of(data: str | Base64) -> bytes:
     return data.encode() if isinstance(data, str) else data.base64
 
 
+def prefix_end(prefix: bytes) -> bytes | None:
+    """Return the lowest key after all keys with this prefix, or None if there is none."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+
+
 def quote_key(key: bytes) -> str:
     """Return a key in quotes for a message, truncated if it is long."""
     text = key[:64].decode(errors="backslashreplace")

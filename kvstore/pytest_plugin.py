@@ -7,15 +7,18 @@ addopts = -p kvstore.pytest_plugin
 from __future__ import annotations
 
 import gc
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import pytest
 
 import kvstore
-from kvstore.cli.base.store import LowLevelStore
+from kvstore.client.base.flow import LINEARIZABLE
 from kvstore.client.base.validation import key_range
+from kvstore.client.calls import reads
 from kvstore.client.connect import parse_store_arguments
+from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.errors import LeaseNotFoundError
 from kvstore.testing import start_node
 
@@ -62,8 +65,10 @@ def kvstore_client(kvstore_address: str) -> Iterator[kvstore.Store]:
             with suppress(LeaseNotFoundError):
                 store.lease_revoke(lease.lease)
         store.delete(all=True)
-        with LowLevelStore(*parse_store_arguments(kvstore_address)) as low_level_store:
-            for namespace in list(low_level_store.namespaces(key_range(prefix=""))):
+        addresses, timeout, settings = parse_store_arguments(kvstore_address)
+        with closing(FlowDriver(addresses, settings)) as driver:
+            run = partial(driver.run, seconds=timeout)
+            for namespace in list(reads.namespaces(run, key_range(prefix=""), 0, LINEARIZABLE)):
                 with kvstore.connect(kvstore_address, namespace=namespace) as namespace_store:
                     namespace_store.delete(all=True)
         yield store

@@ -7,9 +7,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from msgspec.structs import replace
-
-from kvstore._generated.kv import KV_WANT_COUNT, KV_WANT_NAMESPACES
+from kvstore._generated.kv import KV_WANT_COUNT
 from kvstore.cli import sent_calls
 from kvstore.cli.base.arguments import DEFAULT_TIMEOUT
 from kvstore.client._generated.store import Store
@@ -87,20 +85,6 @@ class LowLevelStore(Store):
     def newest_revision(self, keys: kv_key_range, freshness: Freshness = LINEARIZABLE) -> int:
         """Return the cluster's revision. You need only the right to read `keys`."""
         return self.run(reads.page(reads.range_op(keys, want=KV_WANT_COUNT), freshness)).revision
-
-    def namespaces(
-        self,
-        keys: kv_key_range,
-        revision: int = 0,
-        freshness: Freshness = LINEARIZABLE,
-    ) -> Iterator[bytes]:
-        """Yield the namespaces that contain any of these keys, except the default namespace."""
-        operation = reads.range_op(keys, revision=revision, want=KV_WANT_NAMESPACES)
-        has_more = True
-        while has_more:
-            page = self.run(reads.page(operation, freshness))
-            yield from (item.key for item in page.items)
-            operation, has_more = replace(operation, page=page.next), page.more
 
     def past_events(self, key: bytes, start: int, end: int) -> Iterator[Event]:
         """Yield the changes of a key from revision `start` to `end`, and possibly later ones.
