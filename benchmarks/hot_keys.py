@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
 from benchmarks.report import Row, Section
-from kvstore.hotcache.admission import Admission
+from kvstore.kvd.cache_writer.admission import Admission
 
 WARM_UP = 300
 MEASURE_EVERY = 25

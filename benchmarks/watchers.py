@@ -17,10 +17,10 @@ from benchmarks.interleave import median_pair
 from benchmarks.report import Figures, Row, Section
 from benchmarks.store.our_cluster import Cluster, cpu_time
 from kvstore._generated import kv
-from kvstore.config import MAX_WATCHES
-from kvstore.server.event_loop import raise_connection_limit
-from kvstore.service.in_process_calls import HEADER
-from kvstore.service.watch_quota import KEEP_TIME
+from kvstore.kvd.config import MAX_WATCHES
+from kvstore.kvd.server.event_loop import raise_connection_limit
+from kvstore.kvd.service.in_process_calls import HEADER
+from kvstore.kvd.service.watch_quota import KEEP_TIME
 from rpcgen_py import connect_async
 from rpcgen_py.runtime.transport.connection import AsyncConnection
 

@@ -36,7 +36,7 @@ run() {
 
 # The usual ports, or others if these are taken.
 free_ports() {
-    python -c "from kvstore.local_cluster.cluster import free_ports; print(*free_ports($1, $2))"
+    python -c "from kvstore.kvd.local_cluster.cluster import free_ports; print(*free_ports($1, $2))"
 }
 
 members="one two three"

@@ -77,7 +77,7 @@ fail() {
 
 # free_ports COUNT FIRST: the usual ports, or others if these are taken.
 free_ports() {
-    python -c "from kvstore.local_cluster.cluster import free_ports; print(*free_ports($1, $2))"
+    python -c "from kvstore.kvd.local_cluster.cluster import free_ports; print(*free_ports($1, $2))"
 }
 
 start_calculator() {

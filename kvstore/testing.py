@@ -74,9 +74,9 @@ def main() -> None:
         from _sunrpc_stdlib.requirements import exit_unsupported_system
 
         exit_unsupported_system("kvstore.testing", "Linux", feature="a node")
-    from kvstore.local_cluster import cluster
-    from kvstore.local_cluster.directory import ClusterDirectory
-    from kvstore.local_cluster.errors import ClusterError
+    from kvstore.kvd.local_cluster import cluster
+    from kvstore.kvd.local_cluster.directory import ClusterDirectory
+    from kvstore.kvd.local_cluster.errors import ClusterError
 
     with TemporaryDirectory(prefix="kvstore-") as path:
         directory = ClusterDirectory(Path(path) / "cluster")

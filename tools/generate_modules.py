@@ -25,6 +25,10 @@ def main() -> None:
         repeatable = ("only", "stub", "external")
         options = [f"--{key}={name}" for key in repeatable for name in package.get(key, ())]
         subprocess.run([*_compiler(directory, inputs[0]), *options, *inputs], check=True)
+        for destination, names in package.get("elsewhere", {}).items():
+            (root / destination).mkdir(parents=True, exist_ok=True)
+            for name in names:
+                (directory / name).replace(root / destination / name)
 
 
 def _compiler(directory: Path, source: str) -> list[str]:

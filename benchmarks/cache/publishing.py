@@ -26,7 +26,7 @@ from kvstore.client.drivers.local_cache import segment_location
 from kvstore.client.drivers.sync_driver import fetch_status
 from kvstore.hotcache.inspector import SegmentInspector
 from kvstore.hotcache.segments import open_inspector
-from kvstore.service.in_process_calls import HEADER
+from kvstore.kvd.service.in_process_calls import HEADER
 
 KEYS = 1000
 PAUSE = 0.01

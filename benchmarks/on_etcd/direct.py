@@ -15,7 +15,7 @@ import time
 
 from pyqwest import Headers, HTTPTransport, HTTPVersion, Request
 
-from kvstore._generated import etcd_pb2 as pb
+from kvstore.kvd._generated import etcd_pb2 as pb
 
 KEY, VALUE = b"/kv/key", bytes(256)
 HEADERS = Headers([("content-type", "application/grpc"), ("te", "trailers")])

@@ -29,8 +29,8 @@ from benchmarks.store.load_run import LoadRun, record, run_load
 from benchmarks.store.our_cluster import Cluster, cpu_time
 from benchmarks.store.run import KEY, VALUE, build
 from kvstore._generated import kv
-from kvstore.local_cluster.cluster import free_ports
-from kvstore.service.in_process_calls import HEADER
+from kvstore.kvd.local_cluster.cluster import free_ports
+from kvstore.kvd.service.in_process_calls import HEADER
 from rpcgen_py import connect
 
 ROUNDS: Final = 3

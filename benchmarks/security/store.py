@@ -14,7 +14,7 @@ from benchmarks.interleave import median_pair
 from benchmarks.report import Row
 from benchmarks.store.our_cluster import Cluster
 from kvstore._generated import kv
-from kvstore.service.in_process_calls import HEADER
+from kvstore.kvd.service.in_process_calls import HEADER
 from rpcgen_py import connect_async
 from rpcgen_py.runtime.transport.connection import AsyncConnection
 

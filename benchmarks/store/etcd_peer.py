@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
-from kvstore.local_cluster.cluster import free_ports
+from kvstore.kvd.local_cluster.cluster import free_ports
 
 ELECTION_TIMEOUT = 100.0
 """Seconds, enough for nodes that start with a million keys."""

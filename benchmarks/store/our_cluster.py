@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 from kvstore._generated import kv
 from kvstore.client.admin import Admin
 from kvstore.cluster_key import read_key
-from kvstore.local_cluster import cluster
-from kvstore.local_cluster.directory import ClusterDirectory, LocalNode
-from kvstore.service.status import STATUS_PAGE
+from kvstore.kvd.local_cluster import cluster
+from kvstore.kvd.local_cluster.directory import ClusterDirectory, LocalNode
+from kvstore.kvd.service.status import STATUS_PAGE
 from rpcgen_py import TlsOptions
 
 JOIN_TIMEOUT = 100.0

@@ -30,7 +30,7 @@ from benchmarks.store.etcd_peer import Etcd, get_body, put_body
 from benchmarks.store.load_run import LoadRun, record, run_etcd, run_load
 from benchmarks.store.our_cluster import Cluster, Cpu, cpu_time
 from kvstore._generated import kv
-from kvstore.service.in_process_calls import HEADER
+from kvstore.kvd.service.in_process_calls import HEADER
 
 ROUNDS = 5
 SECONDS = 1

@@ -1,1 +1,1 @@
-"""Output of rpcgen-py and protoc; regenerated and compared by the tests."""
+"""Output of rpcgen-py for kv.x and admin.x; regenerated and compared by the tests."""

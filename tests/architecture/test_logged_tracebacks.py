@@ -64,7 +64,7 @@ def test_bad_background_command():
 
 NODE = """
 import logging
-from kvstore.server import logs
+from kvstore.kvd.server import logs
 handler = logs.configure("INFO", "{}", 1)
 try: 1 / 0
 except Exception: logging.exception("failed")

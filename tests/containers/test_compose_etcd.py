@@ -14,7 +14,7 @@ import yaml
 
 from tests.containers.containers import service_options
 from tests.kvstore.cluster import ENVIRONMENT, kvctl, started, within
-from tests.kvstore.engine.etcd.cluster import program
+from tests.kvstore.kvd.engine.etcd.cluster import program
 from tests.support.environment.network_namespaces import command
 from tests.support.environment.ports import free_ports
 

@@ -21,7 +21,7 @@ from tests.containers.containers import (
     running,
 )
 from tests.kvstore.cluster import kvctl, within
-from tests.kvstore.engine.etcd.cluster import program
+from tests.kvstore.kvd.engine.etcd.cluster import program
 
 pytestmark = pytest.mark.slow
 

@@ -137,7 +137,7 @@ import runpy
 
 
 def kvd():
-    runpy.run_module("tests.kvstore.later_release", run_name="__main__")
+    runpy.run_module("tests.kvstore.kvd.later_release", run_name="__main__")
 """
 
 
@@ -149,7 +149,7 @@ def write_later_wheel(wheels: Path) -> None:
     with zipfile.ZipFile(wheel_path) as wheel:
         for name in wheel.namelist():
             files[name.replace(f"-{release}.dist-info", "-0.2.0.dist-info")] = wheel.read(name)
-    for name in ("tests/kvstore/changes.py", "tests/kvstore/later_release.py"):
+    for name in ("tests/kvstore/changes.py", "tests/kvstore/kvd/later_release.py"):
         files[name] = (PROJECT / name).read_bytes()
     files["later_kvd.py"] = KVD_MODULE.encode()
     metadata = "sunrpc_kv-0.2.0.dist-info/"

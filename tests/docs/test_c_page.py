@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.docs.pages import PATH, PROJECT, Terminal, blocks, page, run, section, steps
 from tests.interop.c_programs import STRICT_WARNINGS, copy_examples
 from tests.kvstore.cluster import Kvd

@@ -10,9 +10,9 @@ import pytest
 
 import kvstore
 from tests.docs.pages import PATH, Step, page, run, section, steps
-from tests.kvstore.api.etcd_compat.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.cluster import ENVIRONMENT, KEY_FILE, Kvd, kvctl
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.kvd.api.etcd_compat.against_etcd.stores import NO_ETCD, find_etcd
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.cli.base.exit_codes import ExitCode
-from kvstore.mvcc.log_commands import FEATURE_LEVEL_MAX as LEVEL
+from kvstore.kvctl.base.exit_codes import ExitCode
+from kvstore.kvd.mvcc.log_commands import FEATURE_LEVEL_MAX as LEVEL
 from tests.docs.operator_hosts import (
     CLIENT,
     NAMES,

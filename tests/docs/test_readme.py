@@ -26,7 +26,7 @@ from tests.docs.readme import (
 )
 from tests.interop.c_programs import copy_examples, require_tools
 from tests.kvstore.cluster import TRANSCRIPT
-from tests.kvstore.engine.etcd.cluster import EtcdCluster
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 from tests.support.environment.ports import free_ports
 

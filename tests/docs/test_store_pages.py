@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.hotcache.node_segment import sweep
+from kvstore.kvd.cache_writer.node_segment import sweep
 from tests.docs.pages import (
     PATH,
     PROJECT,
@@ -25,7 +25,7 @@ from tests.docs.pages import (
     typed_commands,
 )
 from tests.kvstore.cluster import ENVIRONMENT, TRANSCRIPT, Kvd
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, program
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, program
 from tests.support.environment.ports import free_ports
 
 STOP_JOBS = "kill $(jobs -p) 2>/dev/null\nwait\n"

@@ -14,19 +14,19 @@ from typing import Any
 import pytest
 
 from kvstore.entry_points import kvd
-from kvstore.mvcc.log_commands import ANY_POLICY
+from kvstore.kvd.mvcc.log_commands import ANY_POLICY
 from tests.faults import hot_key_reader
 from tests.simulation import node_mutants
 from tests.simulation.mutants import replaces
 
 
-@replaces("kvstore.engine.cluster.replica.reads.ReadLease.__init__")
+@replaces("kvstore.kvd.engine.cluster.replica.reads.ReadLease.__init__")
 def extend_read_lease(start: Any, self: Any, election_ticks: int, *rest: Any) -> None:
     """Extend the leader's read lease far beyond the election timeout of the other nodes."""
     start(self, 30 * election_ticks, *rest)
 
 
-@replaces("kvstore.engine.cluster.replica.reads.ReadLease.__init__")
+@replaces("kvstore.kvd.engine.cluster.replica.reads.ReadLease.__init__")
 def keep_read_lease(start: Any, *rest: Any) -> None:
     """Keep the read lease when leadership ends or is transferred."""
     *options, publish = rest
@@ -34,37 +34,37 @@ def keep_read_lease(start: Any, *rest: Any) -> None:
     start(*options, lambda deadline: deadline and publish(deadline))
 
 
-@replaces("kvstore.service.kv_service.KvService._check_again")
+@replaces("kvstore.kvd.service.kv_service.KvService._check_again")
 def check_reads_once(*_: Any) -> None:
     """Serve a read even if the policy changed while it was pending."""
 
 
-@replaces("kvstore.service.kv_service.KvService._command")
+@replaces("kvstore.kvd.service.kv_service.KvService._command")
 def check_changes_once(command: Any, service: Any, request: Any) -> Any:
     """Apply a change even if the policy changed while the request was being forwarded."""
     request.policy_revision = ANY_POLICY
     return command(service, request)
 
 
-@replaces("kvstore.engine.etcd.sessions.EtcdSessions.run_once")
+@replaces("kvstore.kvd.engine.etcd.sessions.EtcdSessions.run_once")
 def leave_no_receipt(_run_once: Any, _self: Any, _origin: Any, txn: Any, send: Any, _: Any) -> Any:
     """Send a change in a session to etcd like any other."""
     return send(txn)
 
 
-@replaces("kvstore.engine.etcd.hot_keys.EtcdHotKeys.apply")
+@replaces("kvstore.kvd.engine.etcd.hot_keys.EtcdHotKeys.apply")
 def keep_changed_keys(apply: Any, self: Any, _changes: Any) -> None:
     """Follow the revisions of etcd, but leave the keys that they change in the shared memory."""
     apply(self, [])
 
 
-@replaces("kvstore.engine.etcd.engine.EtcdEngine._check_policy")
+@replaces("kvstore.kvd.engine.etcd.engine.EtcdEngine._check_policy")
 async def assume_etcd_is_unchanged(check_policy: Any, engine: Any) -> Any:
     """Renew the age of the shared memory without asking etcd for its revision."""
     return engine.hot_keys.revision or await check_policy(engine)
 
 
-@replaces("kvstore.engine.cluster.replica.replica.Replica._change_members")
+@replaces("kvstore.kvd.engine.cluster.replica.replica.Replica._change_members")
 def hang_disk_after_removal(change_members: Any, self: Any, entry: Any) -> None:
     """On the leader, let no write end once a member is removed. This is a fault, not a bug."""
     member_count = len(self.state_machine.members)

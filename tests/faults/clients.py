@@ -25,7 +25,7 @@ from rpcgen_py.errors import ConnectError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.transport.client.connect import connect
 from tests.kvstore.changes import compare, put_op, single, txn_op
 from tests.kvstore.cluster import within
-from tests.kvstore.service.calls import Calls, arguments, header
+from tests.kvstore.kvd.service.calls import Calls, arguments, header
 from tests.linearizability.checker import NEVER, Action, Call, Expiry, Read, Swap, Write
 
 TIMEOUT = 60.0

@@ -21,7 +21,7 @@ from kvstore._generated import kv
 from tests.faults.network import CLIENT_HOST, Network, RemoteCluster, thread_on
 from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import Kvd
-from tests.kvstore.service.calls import arguments
+from tests.kvstore.kvd.service.calls import arguments
 
 SETTLING_TIME = 1.2
 """Seconds after which a restarted node votes again."""

@@ -31,7 +31,7 @@ from kvstore.errors import KvError
 from tests.faults.clients import Worker
 from tests.faults.network import CLIENT_HOST, PORT, RemoteCluster, RemoteKvd, address, thread_on
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, run_until_exit_code, started, within
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.support.environment.network_namespaces import command
 
 TIMEOUT = 60.0

@@ -19,7 +19,7 @@ from kvstore.errors import KvError
 from tests.faults.clients import TIMEOUT, TRANSIENT_ERRORS, SessionlessClient, Worker
 from tests.faults.load import KEY_COUNT, LOAD_NUMBERS
 from tests.kvstore.cluster import Cluster, Server
-from tests.kvstore.service.calls import Calls
+from tests.kvstore.kvd.service.calls import Calls
 from tests.linearizability.checker import check
 
 GUARDED = "guarded/"

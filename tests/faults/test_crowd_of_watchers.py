@@ -13,7 +13,7 @@ import pytest
 import kvstore
 from kvstore import AsyncStore
 from tests.kvstore.cluster import Cluster, rotate_servers
-from tests.kvstore.failing_disk_node import HANGS, disk_fault, use_failing_disks
+from tests.kvstore.kvd.failing_disk_node import HANGS, disk_fault, use_failing_disks
 from tests.support.plugins.operation_counts import operation_counts
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]

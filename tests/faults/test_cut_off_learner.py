@@ -12,8 +12,8 @@ import pytest
 
 import kvstore
 from tests.faults.network import CLIENT_HOST, Network, RemoteKvd, address, thread_on
-from tests.kvstore.api.etcd_compat.nodes import encode
 from tests.kvstore.cluster import eventually, within
+from tests.kvstore.kvd.api.etcd_compat.nodes import encode
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]
 

@@ -10,7 +10,7 @@ import kvstore
 from kvstore.errors import CompactedError, NoSpaceError
 from tests.faults.clients import TIMEOUT, SessionlessClient
 from tests.kvstore.cluster import within
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdNodes
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdNodes
 from tests.linearizability.checker import check
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, kvctl, started, within
 from tests.support.environment.network_namespaces import command, first_line
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from kvstore.storage.preallocator import SPARE_NAME
+from kvstore.kvd.storage.preallocator import SPARE_NAME
 from tests.kvstore.cluster import BUSY_WARNINGS, READY_WITHIN
-from tests.kvstore.registered_kvd import RegisteredKvd
+from tests.kvstore.kvd.registered_kvd import RegisteredKvd
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]

@@ -27,8 +27,8 @@ from tests.faults.network import (
     address,
     thread_on,
 )
-from tests.kvstore.api.etcd_compat.nodes import decode, encode
 from tests.kvstore.cluster import eventually, kvctl, within
+from tests.kvstore.kvd.api.etcd_compat.nodes import decode, encode
 from tests.support.environment.network_namespaces import command
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]

@@ -16,7 +16,7 @@ from kvstore._generated import kv
 from rpcgen_py.runtime.transport.client.connect import connect
 from tests.faults.network import remote_cluster
 from tests.kvstore.cluster import Cluster
-from tests.kvstore.service.calls import PROCEDURES, Calls, arguments, header
+from tests.kvstore.kvd.service.calls import PROCEDURES, Calls, arguments, header
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from kvstore.cli.base.exit_codes import ExitCode
 from kvstore.client.admin import Admin, Members
+from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, Kvd, kvctl
 from tests.support.environment.network_namespaces import command as installed_command
 from tests.support.environment.ports import free_ports

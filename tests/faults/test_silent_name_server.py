@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.support.environment.network_namespaces import PrivateHost, command
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]

@@ -10,9 +10,9 @@ from http.client import HTTPConnection
 import pytest
 
 import kvstore
-from tests.kvstore.api.etcd_compat.nodes import ApiCluster, encode
 from tests.kvstore.cluster import eventually, fetch, within
-from tests.kvstore.failing_disk_node import HANGS, NO_BYTES, disk_fault, use_failing_disks
+from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster, encode
+from tests.kvstore.kvd.failing_disk_node import HANGS, NO_BYTES, disk_fault, use_failing_disks
 
 pytestmark = pytest.mark.slow
 

@@ -19,11 +19,11 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.kvctl.base.exit_codes import ExitCode
 from rpcgen_py.runtime.transport.client.connect import connect
 from tests.faults.network import CLIENT_HOST, RemoteCluster, thread_on
 from tests.kvstore.cluster import CompletedProcess, kvctl, run_until_exit_code, within
-from tests.kvstore.service.calls import Calls, arguments
+from tests.kvstore.kvd.service.calls import Calls, arguments
 
 pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
 

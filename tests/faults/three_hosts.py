@@ -15,7 +15,7 @@ from pathlib import Path
 from kvstore.cluster_key import make_key
 from tests.faults.network import PORT, Network, address
 from tests.kvstore.cluster import KEY_FILE, READY_WITHIN, Cluster, Kvd, run, within
-from tests.kvstore.engine.etcd.cluster import program
+from tests.kvstore.kvd.engine.etcd.cluster import program
 from tests.support.environment.network_namespaces import PrivateHost, command
 
 HOSTS = (1, 2, 3)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from kvstore._generated import kv
 from tests.interop.c_library import CLibrary
 from tests.interop.c_programs import SOURCES
-from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer
+from tests.kvstore.kvctl.scripted_server import HEADER, ScriptedServer
 
 LAST_FRAGMENT = 1 << 31
 ACCEPTED = struct.pack(">5I", 1, 0, 0, 0, 0)

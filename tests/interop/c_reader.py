@@ -14,14 +14,14 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.hotcache.layout import Geometry
-from kvstore.hotcache.node_segment import CacheSegment
 from kvstore.hotcache.segments import boot_clock
-from kvstore.hotcache.writer import SegmentWriter
+from kvstore.kvd.cache_writer.node_segment import CacheSegment
+from kvstore.kvd.cache_writer.writer import SegmentWriter
 from tests.interop.c_library import GUARDED_MMAP, LIBRARY, CLibrary
 from tests.interop.c_programs import SOURCES
-from tests.kvstore.cli.scripted_server import ScriptedServer, item, serving, status_fields
 from tests.kvstore.cluster import within
 from tests.kvstore.hotcache.real_segments import clean_host, writing
+from tests.kvstore.kvctl.scripted_server import ScriptedServer, item, serving, status_fields
 
 SECOND = 10**9
 LONG_MS = 300_000

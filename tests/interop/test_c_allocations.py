@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.service.accounts import hash_password
+from kvstore.kvd.service.accounts import hash_password
 from tests.interop.c_library import LIBRARY, CLibrary
 from tests.interop.c_operations import Operations
 from tests.interop.c_programs import SOURCES

@@ -23,7 +23,7 @@ from msgspec.structs import asdict, replace
 
 from kvstore._generated import admin, kv
 from kvstore.hotcache.layout import Geometry
-from kvstore.service.accounts import hash_password
+from kvstore.kvd.service.accounts import hash_password
 from tests.interop.c_library import GUARDED_MMAP, CLibrary, build_library_for_fuzzers
 from tests.interop.c_operations import (
     ACCEPTED,
@@ -35,9 +35,9 @@ from tests.interop.c_operations import (
     receive_record,
 )
 from tests.interop.c_programs import SOURCES
-from tests.kvstore.cli.scripted_server import HEADER, error, item, members_at, status_fields
 from tests.kvstore.cluster import Kvd
 from tests.kvstore.hotcache.in_memory_cache import FAR, InMemoryCache
+from tests.kvstore.kvctl.scripted_server import HEADER, error, item, members_at, status_fields
 
 pytestmark = [pytest.mark.slow, pytest.mark.never_retried]
 

@@ -23,9 +23,9 @@ from kvstore._generated import kv
 from tests.docs.pages import TIMEOUT, run
 from tests.interop.c_library import LIBRARY, CLibrary
 from tests.interop.c_store import KV_BAD_REPLY, KV_CONFLICT, CStore, Result, build_driver, connect
-from tests.kvstore.cli.scripted_server import HEADER, item, range_result, serving, status_fields
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.contract.clients.proxy import Proxy
+from tests.kvstore.kvctl.scripted_server import HEADER, item, range_result, serving, status_fields
 
 HOUR_MS = 3_600_000
 

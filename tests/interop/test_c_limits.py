@@ -18,7 +18,7 @@ from tests.interop.c_operations import (
     encode_reply,
     fragment,
 )
-from tests.kvstore.cli.scripted_server import (
+from tests.kvstore.kvctl.scripted_server import (
     commit,
     error,
     item,

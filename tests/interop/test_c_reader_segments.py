@@ -26,8 +26,8 @@ from tests.interop.c_reader import (
     c_reader,
     fake_node,
 )
-from tests.kvstore.cli.scripted_server import error, item
 from tests.kvstore.hotcache.real_segments import memory_file
+from tests.kvstore.kvctl.scripted_server import error, item
 from tests.support.plugins.machine import NOBODY
 
 pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.slow]

@@ -10,7 +10,7 @@ from tests.docs.pages import run
 from tests.interop.c_library import CLibrary, build_library_for_threads
 from tests.interop.c_programs import SOURCES
 from tests.kvstore.cluster import Kvd, tls_flags
-from tests.kvstore.registered_kvd import RegisteredKvd
+from tests.kvstore.kvd.registered_kvd import RegisteredKvd
 from tests.support.environment.certificates import authority
 from tests.support.environment.network_namespaces import PrivateHost
 

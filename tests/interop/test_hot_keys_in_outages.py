@@ -15,12 +15,12 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.hotcache.key_publisher import ALIVE_NS
 from kvstore.hotcache.reader import SegmentReader
+from kvstore.kvd.cache_writer.key_publisher import ALIVE_NS
 from tests.interop.c_reader import c_reader
 from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.cluster import Cluster, Kvd, run_in_threads, within
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 
 pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.never_retried, pytest.mark.slow]
 

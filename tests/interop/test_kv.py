@@ -15,10 +15,10 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
-from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.interop.c_programs import CBuilder, Endpoint, call
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
 
 pytestmark = pytest.mark.slow

@@ -10,10 +10,10 @@ from typing import Any
 
 import msgspec
 
-from kvstore._generated import command as commands
 from kvstore._generated import kv
-from kvstore.mvcc.log_commands import ANY_POLICY
-from kvstore.service.in_process_calls import HEADER
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd.mvcc.log_commands import ANY_POLICY
+from kvstore.kvd.service.in_process_calls import HEADER
 
 Change = commands.command_change
 

@@ -15,19 +15,19 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
-from kvstore._generated import etcd_pb2 as pb
 from kvstore._generated import kv
-from kvstore.engine.etcd import client as methods
-from kvstore.engine.etcd.client import EtcdClient
-from kvstore.engine.etcd.sessions import EtcdSessions
-from kvstore.engine.etcd.unused_leases import UnusedLeases
 from kvstore.item import LEASE_OF_KEYS
+from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.engine.etcd import client as methods
+from kvstore.kvd.engine.etcd.client import EtcdClient
+from kvstore.kvd.engine.etcd.sessions import EtcdSessions
+from kvstore.kvd.engine.etcd.unused_leases import UnusedLeases
 from kvstore.lock_keys import lock_key
 from tests.kvstore.changes import EVERYTHING, compare, delete_op, put_op, range_op, single, txn_op
 from tests.kvstore.cluster import Kvd
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
-from tests.kvstore.engine.etcd.fake_client import soon
-from tests.kvstore.service.calls import arguments, header
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.kvd.engine.etcd.fake_client import soon
+from tests.kvstore.kvd.service.calls import arguments, header
 from tests.recorded.cluster import BINARY, POLICY
 
 Call = tuple[str, Any]
@@ -98,7 +98,7 @@ def answer(node: Kvd, procedure: str, args: Any) -> dict[str, Any]:
 
 
 async def _forget_sessions(client: EtcdClient) -> None:
-    with patch("kvstore.engine.etcd.sessions.MAX_RECEIPTS", 0):
+    with patch("kvstore.kvd.engine.etcd.sessions.MAX_RECEIPTS", 0):
         await EtcdSessions(client.call, "/kv/")._forget_oldest(soon())  # noqa: SLF001
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvstore.local_cluster.cluster_file import write_ports
+from kvstore.kvd.local_cluster.cluster_file import write_ports
 
 PORTS = {1: 9001, 4: 9002, 3: 9003}
 """The port of each node, after node 4 has replaced node 2."""

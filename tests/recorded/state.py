@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.kvstore.mvcc.state_machines import content, full_state_machine
+from tests.kvstore.kvd.mvcc.state_machines import content, full_state_machine
 
 
 def write_files(directory: Path) -> None:

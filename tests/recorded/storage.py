@@ -6,14 +6,14 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from kvstore._generated import raft
-from kvstore.storage import directory as small_files
-from kvstore.storage.layout import SMALL_FILES
-from kvstore.storage.segment_format import TERM, LogOwner, RecordKind, pack_batch
-from kvstore.storage.snapshots import SnapshotStore, snapshot_name
-from kvstore.storage.stored_log import SnapshotPoint
-from kvstore.storage.vfs import OsVfs
-from kvstore.storage.wal import Wal
+from kvstore.kvd._generated import raft
+from kvstore.kvd.storage import directory as small_files
+from kvstore.kvd.storage.layout import SMALL_FILES
+from kvstore.kvd.storage.segment_format import TERM, LogOwner, RecordKind, pack_batch
+from kvstore.kvd.storage.snapshots import SnapshotStore, snapshot_name
+from kvstore.kvd.storage.stored_log import SnapshotPoint
+from kvstore.kvd.storage.vfs import OsVfs
+from kvstore.kvd.storage.wal import Wal
 
 OWNER = LogOwner(cluster_id=0x0123456789ABCDEF, node_id=0x8000000000000001)
 SNAPSHOT_POINT = raft.snapshot_metadata(

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.mvcc.log_commands import FEATURE_LEVEL_MAX as LEVEL
+from kvstore.kvd.mvcc.log_commands import FEATURE_LEVEL_MAX as LEVEL
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.recorded.cluster import load_history, read_history, restore_files
 from tests.recorded.versions import for_each_version
 from tests.support.environment.network_namespaces import command
 
 pytestmark = pytest.mark.slow
-LATER_RELEASE = [sys.executable, "-m", "tests.kvstore.later_release"]
+LATER_RELEASE = [sys.executable, "-m", "tests.kvstore.kvd.later_release"]
 """The kvd of a simulated future release, which supports feature level 2."""
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kvstore._generated import kv
-from kvstore.engine.etcd.client import EtcdClient
+from kvstore.kvd.engine.etcd.client import EtcdClient
 from tests.kvstore.cluster import kvctl
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.recorded.etcd_keys import LOCK_LEASE, answer, read_lines, restore_keys
 from tests.recorded.versions import RELEASED_COMMIT, VERSIONS
 

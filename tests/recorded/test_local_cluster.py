@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.local_cluster.directory import ClusterDirectory
+from kvstore.kvd.local_cluster.directory import ClusterDirectory
 from tests.recorded.local_cluster import PORTS
 from tests.recorded.versions import RELEASED_COMMIT, VERSIONS
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore._generated import raft
-from kvstore.storage.recovery import read_log, stored_identity
-from kvstore.storage.vfs import OsVfs
+from kvstore.kvd._generated import raft
+from kvstore.kvd.storage.recovery import read_log, stored_identity
+from kvstore.kvd.storage.vfs import OsVfs
 from rpcgen_py import Server, connect, load
 from rpcgen_py.errors import ProgramMismatchError
 from rpcgen_py.runtime.programs.program import null_procedure

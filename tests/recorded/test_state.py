@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.mvcc.state_machine import StateMachine
-from tests.kvstore.mvcc.state_machines import content
+from kvstore.kvd.mvcc.state_machine import StateMachine
+from tests.kvstore.kvd.mvcc.state_machines import content
 from tests.recorded.versions import for_each_version
 
 pytestmark = pytest.mark.core

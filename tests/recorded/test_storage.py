@@ -12,17 +12,17 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.storage.recovery import read_log, stored_identity
-from kvstore.storage.segment_format import (
+from kvstore.kvd.storage.recovery import read_log, stored_identity
+from kvstore.kvd.storage.segment_format import (
     SPACED,
     RecordKind,
     read_batch,
 )
-from kvstore.storage.snapshots import SnapshotStore, snapshot_name
-from kvstore.storage.stored_log import SnapshotPoint
-from kvstore.storage.vfs import OsVfs
-from kvstore.storage.wal import Wal
-from tests.kvstore.storage.reference_log import LogContent, content_of
+from kvstore.kvd.storage.snapshots import SnapshotStore, snapshot_name
+from kvstore.kvd.storage.stored_log import SnapshotPoint
+from kvstore.kvd.storage.vfs import OsVfs
+from kvstore.kvd.storage.wal import Wal
+from tests.kvstore.kvd.storage.reference_log import LogContent, content_of
 from tests.recorded.storage import (
     BATCHES,
     LAST_STATE,

@@ -57,7 +57,7 @@ def retry_write_in_new_session(record: Any, self: Any, error: KvError, now: floa
 
 
 @mutant(FORWARDED.but(sessionless_share=1.0), "wrong outcomes", "wrong executions")
-@replaces("kvstore.service.forwarding._no_reply_error")
+@replaces("kvstore.kvd.service.forwarding._no_reply_error")
 def report_forwarded_write_as_not_executed(create_error: Any, *arguments: Any) -> Any:
     error = create_error(*arguments)
     error.executed = kv.KV_EXECUTED_NO
@@ -65,7 +65,7 @@ def report_forwarded_write_as_not_executed(create_error: Any, *arguments: Any) -
 
 
 @mutant(LOST_REPLIES, "wrong executions")
-@replaces("kvstore.service.kv_service.KvService._command")
+@replaces("kvstore.kvd.service.kv_service.KvService._command")
 def drop_session_of_transaction(create_command: Any, self: Any, request: Any) -> Any:
     if isinstance(request.arg, kv.kv_txn_args):
         request.header = replace(request.header, session=0)

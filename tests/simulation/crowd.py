@@ -14,10 +14,10 @@ from typing import Any
 from unittest.mock import patch
 
 from kvstore._generated import kv
-from kvstore.engine.cluster.replica.compaction import Compactor
-from kvstore.engine.cluster.replica.maintenance import STALL_NS
+from kvstore.kvd.engine.cluster.replica.compaction import Compactor
+from kvstore.kvd.engine.cluster.replica.maintenance import STALL_NS
 from tests.kvstore import changes as make
-from tests.kvstore.mvcc.reference_store import matches
+from tests.kvstore.kvd.mvcc.reference_store import matches
 from tests.simulation.nodes import NodeMember
 from tests.simulation.scenario import CrowdScenario
 from tests.simulation.store import Nodes

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import patch
 
-from kvstore.engine.cluster.node.recovery import Recovered
-from kvstore.engine.cluster.replica.interfaces import NodeUnavailableError
-from kvstore.mvcc.state_machine import StateMachine
-from kvstore.storage.errors import StorageError
-from tests.kvstore.storage.faulty_disk import SECTOR, FaultyDisk
+from kvstore.kvd.engine.cluster.node.recovery import Recovered
+from kvstore.kvd.engine.cluster.replica.interfaces import NodeUnavailableError
+from kvstore.kvd.mvcc.state_machine import StateMachine
+from kvstore.kvd.storage.errors import StorageError
+from tests.kvstore.kvd.storage.faulty_disk import SECTOR, FaultyDisk
 from tests.simulation.world import World
 
 

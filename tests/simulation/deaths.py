@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from kvstore._generated import raft
-from kvstore.mvcc.command_results import RequestError
-from kvstore.mvcc.members import members_of
-from kvstore.raft.members import changed_members
-from tests.kvstore.raft.internals import state_of
+from kvstore.kvd._generated import raft
+from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.mvcc.members import members_of
+from kvstore.kvd.raft.members import changed_members
+from tests.kvstore.kvd.raft.internals import state_of
 from tests.simulation.progress import agreed_voters, require
 from tests.simulation.world import MAX_POSTPONEMENT, MS, RECOVERY_TIMEOUT, World
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kvstore.engine.cluster.replica.proposals import ProposalQueue, ProposedChange, _request_id
-from kvstore.engine.cluster.replica.replica import Replica
+from kvstore.kvd.engine.cluster.replica.proposals import ProposalQueue, ProposedChange, _request_id
+from kvstore.kvd.engine.cluster.replica.replica import Replica
 
 
 def broken_invariants(replica: Replica) -> Iterator[str]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvstore._generated import command as commands
-from kvstore._generated import raft
-from kvstore.mvcc.command_results import LeaseGranted, LeaseKept
-from tests.kvstore.mvcc.reference_state_machine import ReferenceLease
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd._generated import raft
+from kvstore.kvd.mvcc.command_results import LeaseGranted, LeaseKept
+from tests.kvstore.kvd.mvcc.reference_state_machine import ReferenceLease
 from tests.simulation.world import MS
 
 if TYPE_CHECKING:

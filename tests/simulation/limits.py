@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
-from tests.kvstore.mvcc.reference_store import Limits
+from tests.kvstore.kvd.mvcc.reference_store import Limits
 from tests.simulation.world import MS
 
 _ALWAYS_LOW = {
@@ -28,11 +28,11 @@ _ALWAYS_LOW = {
 }
 
 _SOMETIMES_LOW = {
-    "hotcache.key_publisher._MAX_HIDDEN": 3,
-    "hotcache.key_publisher._MAX_CHANGED": 4,
-    "hotcache.key_publisher._CLEAR_BATCH": 2,
-    "hotcache.key_publisher._MAX_PREFIXES": 1,
-    "hotcache.key_publisher.WANTED_NS": 30 * MS,
+    "cache_writer.key_publisher._MAX_HIDDEN": 3,
+    "cache_writer.key_publisher._MAX_CHANGED": 4,
+    "cache_writer.key_publisher._CLEAR_BATCH": 2,
+    "cache_writer.key_publisher._MAX_PREFIXES": 1,
+    "cache_writer.key_publisher.WANTED_NS": 30 * MS,
     "mvcc.events.MAX_VERSION_STEPS": 5,
     "mvcc.garbage_collector.MAX_CHANGES_BYTES": 2000,
     "mvcc.keyspace.MAX_RECENT_CHANGES": 2,
@@ -88,5 +88,5 @@ def lowered_limits(rng: random.Random, share: float, visible: Limits) -> Iterato
             limits |= dict.fromkeys(names, low)
     with ExitStack() as stack:
         for name, limit in limits.items():
-            stack.enter_context(patch(f"kvstore.{name}", limit))
+            stack.enter_context(patch(f"kvstore.kvd.{name}", limit))
         yield

@@ -12,8 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore._generated import kv
-from kvstore.mvcc import log_commands
-from tests.kvstore.storage.faulty_disk import FaultyFile
+from kvstore.kvd.mvcc import log_commands
+from tests.kvstore.kvd.storage.faulty_disk import FaultyFile
 from tests.simulation.mutants import mutant, replaces
 from tests.simulation.scenario import CoreScenario, NodeScenario
 from tests.simulation.world import MS
@@ -31,7 +31,7 @@ LAGGING_LEADERS = RANDOM_CALLS.with_only(isolate_leader=1).but(
 
 
 @mutant(RANDOM_CALLS, "hides")
-@replaces("kvstore.engine.cluster.replica.proposals.ProposalQueue.touched_keys")
+@replaces("kvstore.kvd.engine.cluster.replica.proposals.ProposalQueue.touched_keys")
 def hide_keys_in_default_namespace(touched_keys: Any, *entries: Any) -> Iterator[Any]:
     return ((index, b"", keys) for index, _, keys in touched_keys(*entries))
 
@@ -51,7 +51,7 @@ def drop_caller_in_fast_decoder(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(RANDOM_CALLS, "has wrong")
-@replaces("kvstore.mvcc.versioned_store.WriteBatch.roll_back")
+@replaces("kvstore.kvd.mvcc.versioned_store.WriteBatch.roll_back")
 def roll_back_without_leases(roll_back: Any, self: Any) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(self.leases, "move", lambda *_: None)
@@ -59,7 +59,7 @@ def roll_back_without_leases(roll_back: Any, self: Any) -> None:
 
 
 @mutant(RANDOM_CALLS, "has wrong")
-@replaces("kvstore.mvcc.versioned_store.leases_of")
+@replaces("kvstore.kvd.mvcc.versioned_store.leases_of")
 def ignore_rights_in_else_branch(leases_of: Any, change: Any) -> Any:
     if hasattr(change, "txn"):
         change = replace(change, txn=replace(change.txn, failure=()))
@@ -67,13 +67,13 @@ def ignore_rights_in_else_branch(leases_of: Any, change: Any) -> Any:
 
 
 @mutant(RANDOM_CALLS, "wrong pages")
-@replaces("kvstore.mvcc.versioned_store.RangeRead")
+@replaces("kvstore.kvd.mvcc.versioned_store.RangeRead")
 def read_next_page_at_newest_revision(read: Any, space: Any, op: Any, *revisions: int) -> Any:
     return read(space, replace(op, page=kv.kv_page(0, op.page.after)), *revisions)
 
 
 @mutant(RESTARTS.but(max_log_entries=40), "has wrong")
-@replaces("kvstore.mvcc.sessions.Sessions.__init__")
+@replaces("kvstore.kvd.mvcc.sessions.Sessions.__init__")
 def restore_sessions_without_sizes(start: Any, self: Any, *state: Any) -> None:
     start(self, *state)
     for session in self._sessions.values():
@@ -81,7 +81,7 @@ def restore_sessions_without_sizes(start: Any, self: Any, *state: Any) -> None:
 
 
 @mutant(RANDOM_CALLS, "a read")
-@replaces("kvstore.engine.cluster.replica.reads.ReadIndexQueue.on_read_index")
+@replaces("kvstore.kvd.engine.cluster.replica.reads.ReadIndexQueue.on_read_index")
 def join_round_in_flight(on_read_index: Any, self: Any, *permit: Any) -> Any:
     """Let a round also permit the reads that have arrived after it began."""
     if self.round is not None:
@@ -91,13 +91,13 @@ def join_round_in_flight(on_read_index: Any, self: Any, *permit: Any) -> Any:
 
 
 @mutant(RESTARTS, "silently lost data")
-@replaces("kvstore.storage.recovery.LogReader._handle_damage")
+@replaces("kvstore.kvd.storage.recovery.LogReader._handle_damage")
 def end_log_at_damage(*_: Any) -> None:
     """Treat any damage to the log as its end."""
 
 
 @mutant(RESTARTS.with_only(failing_sync=1), "a power loss")
-@replaces("kvstore.storage.wal.Wal.__init__")
+@replaces("kvstore.kvd.storage.wal.Wal.__init__")
 def recover_without_fsync(start: Any, *log: Any, **options: Any) -> None:
     """Write the last batch again at startup, but do not sync it."""
     with pytest.MonkeyPatch.context() as patch:
@@ -113,14 +113,14 @@ def trust_withdrawn_lease(is_leased: Any, self: Any) -> bool:
 
 
 @mutant(LAGGING_LEADERS, "rules it out")
-@replaces("kvstore.engine.cluster.replica.proposals.ProposalQueue.drop_covered_by_snapshot")
+@replaces("kvstore.kvd.engine.cluster.replica.proposals.ProposalQueue.drop_covered_by_snapshot")
 def report_snapshot_as_not_executed(drop: Any, self: Any, last: int) -> None:
     self._reject_in_log(lambda index, _: index <= last, self._view.replaced_error())
     drop(self, last)
 
 
 @mutant(CoreScenario(check_invariants=False, membership_change=30, kept_entries=0), "the voters")
-@replaces("kvstore.raft.follower.Follower.receive")
+@replaces("kvstore.kvd.raft.follower.Follower.receive")
 def ignore_members_of_snapshot(receive: Any, self: Any, message: Any) -> None:
     members = self._state.members
     receive(self, message)

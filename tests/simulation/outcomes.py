@@ -12,12 +12,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 from unittest.mock import patch
 
-from kvstore._generated import kv, raft
-from kvstore.engine.cluster.replica.proposals import ProposedChange
-from kvstore.engine.errors import NodeError
-from kvstore.engine.results import Commit
-from kvstore.mvcc.command_results import ErrorResult, RequestError
-from tests.kvstore.mvcc.reference_store import outcome_of
+from kvstore._generated import kv
+from kvstore.kvd._generated import raft
+from kvstore.kvd.engine.cluster.replica.proposals import ProposedChange
+from kvstore.kvd.engine.errors import NodeError
+from kvstore.kvd.engine.results import Commit
+from kvstore.kvd.mvcc.command_results import ErrorResult, RequestError
+from tests.kvstore.kvd.mvcc.reference_store import outcome_of
 
 if TYPE_CHECKING:
     from tests.simulation.checker import Checker

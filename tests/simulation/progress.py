@@ -12,10 +12,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvstore._generated import raft
-from kvstore.mvcc.command_results import RequestError
-from kvstore.mvcc.members import members_of
-from tests.kvstore.raft.internals import state_of
+from kvstore.kvd._generated import raft
+from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.mvcc.members import members_of
+from tests.kvstore.kvd.raft.internals import state_of
 from tests.simulation.world import MS, NoProgress, World
 
 if TYPE_CHECKING:

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from kvstore._generated import command as commands
 from kvstore._generated import kv
-from kvstore.engine.results import Commit
 from kvstore.item import LEASE_OF_KEYS
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd.engine.results import Commit
+from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.mvcc.events import WATCH_FLAGS
+from kvstore.kvd.mvcc.log_commands import replace_policy
+from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.lock_keys import lock_key, lock_key_prefix
-from kvstore.mvcc.command_results import RequestError
-from kvstore.mvcc.events import WATCH_FLAGS
-from kvstore.mvcc.log_commands import replace_policy
-from kvstore.mvcc.state_machine import StateMachine
 from tests.kvstore import changes as make
-from tests.kvstore.mvcc.reference_store import SORT_FIELDS, is_ambiguous, items_in, outcome_of
+from tests.kvstore.kvd.mvcc.reference_store import SORT_FIELDS, is_ambiguous, items_in, outcome_of
 from tests.simulation.nodes import NodeMember
 from tests.simulation.world import MS, Activity
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore._generated import kv, raft
-from kvstore.engine.cluster.replica.reads import ReadLease
-from kvstore.raft.election import Candidate
-from kvstore.raft.messages import Message
-from tests.kvstore.raft.internals import role_of, state_of
+from kvstore._generated import kv
+from kvstore.kvd._generated import raft
+from kvstore.kvd.engine.cluster.replica.reads import ReadLease
+from kvstore.kvd.raft.election import Candidate
+from kvstore.kvd.raft.messages import Message
+from tests.kvstore.kvd.raft.internals import role_of, state_of
 from tests.simulation.nodes import NodeMember
 from tests.simulation.scenario import SAFE_CLOCK_DRIFT
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from kvstore._generated import raft
-from kvstore.raft.messages import Message
+from kvstore.kvd._generated import raft
+from kvstore.kvd.raft.messages import Message
 
 _QUESTIONS = (raft.append, raft.heartbeat)
 _REPLIES = (raft.append_accepted, raft.append_rejected, raft.heartbeat_reply)

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvstore._generated import kv
-from kvstore.mvcc.command_results import RequestError
+from kvstore.kvd.mvcc.command_results import RequestError
 from tests.kvstore.changes import watch_args
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import Any, get_args, get_type_hints
 import pytest
 from msgspec import Struct
 
-from kvstore._generated import command as commands
 from kvstore._generated import kv
+from kvstore.kvd._generated import command as commands
 from tests.simulation.scenario import NodeScenario
 from tests.simulation.store import Nodes
 from tests.simulation.world import MS
@@ -83,5 +83,5 @@ def test_simulator_sends_every_command_and_option() -> None:
             return
     pytest.fail(
         f"no simulated client sends {sorted(missing)}; add it to tests/simulation/random_calls.py, "
-        "and to the reference state machine in tests/kvstore/mvcc"
+        "and to the reference state machine in tests/kvstore/kvd/mvcc"
     )

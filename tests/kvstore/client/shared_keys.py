@@ -10,8 +10,8 @@ from typing import Self
 
 from kvstore._generated.kv import kv_item
 from kvstore.hotcache.layout import Geometry, cache_key_prefix
-from kvstore.hotcache.node_segment import CacheSegment
 from kvstore.hotcache.segments import boot_clock, open_reader, stats_name
+from kvstore.kvd.cache_writer.node_segment import CacheSegment
 from tests.kvstore.client.fake_cluster import Node
 from tests.kvstore.hotcache.in_memory_cache import FAR
 from tests.kvstore.hotcache.real_segments import writer_of

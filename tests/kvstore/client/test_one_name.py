@@ -14,16 +14,16 @@ from msgspec.structs import replace
 
 import kvstore
 from kvstore._generated import admin, kv
-from kvstore.cli.main import PROGRAM
 from kvstore.client.admin import Admin
 from kvstore.errors import InvalidRequestError, NodeFailedError, NodeUnreachableError
+from kvstore.kvctl.main import PROGRAM
 from rpcgen_py import Server
 from rpcgen_py.runtime.programs.program import GeneratedServer
 from rpcgen_py.runtime.transport.client import dialer
 from rpcgen_py.runtime.wire.address import Address, FoundAddress
 from tests.kvstore.bad_certificates import node_certificates
-from tests.kvstore.cli.scripted_server import HEADER, ScriptedServer, error, item, serving
 from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.kvctl.scripted_server import HEADER, ScriptedServer, error, item, serving
 from tests.support.environment.certificates import authority
 from tests.support.environment.host_names import HOSTS, NAME, resolver
 from tests.support.environment.network_namespaces import run_in_process

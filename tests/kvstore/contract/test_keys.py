@@ -13,11 +13,11 @@ import pytest
 
 from kvstore import Store, errors
 from kvstore._generated import kv
-from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.kvstore.changes import prefix, put_op, range_op
 from tests.kvstore.cluster import kvctl
 from tests.kvstore.contract.conftest import Nodes
-from tests.kvstore.service.calls import arguments, header
+from tests.kvstore.kvd.service.calls import arguments, header
 
 NAMESPACES = [b"", b"other", b"with/slash and \xff"]
 

@@ -16,7 +16,7 @@ from kvstore import Store, errors
 from kvstore._generated import kv
 from tests.kvstore.changes import prefix, single
 from tests.kvstore.contract.conftest import Nodes
-from tests.kvstore.service.calls import arguments
+from tests.kvstore.kvd.service.calls import arguments
 
 
 def test_watch_returns_later_changes(store: Store, name: str) -> None:

@@ -10,9 +10,9 @@ from pathlib import Path
 from ipc_suite.base.named_object import DIRECTORY, object_path
 from kvstore._generated.kv import kv_item
 from kvstore.hotcache.layout import Geometry
-from kvstore.hotcache.node_segment import CacheSegment, sweep
 from kvstore.hotcache.segments import no_semaphore_reason, semaphore_key
-from kvstore.hotcache.writer import SegmentWriter
+from kvstore.kvd.cache_writer.node_segment import CacheSegment, sweep
+from kvstore.kvd.cache_writer.writer import SegmentWriter
 from tests.kvstore.hotcache.in_memory_cache import RoundRobinEviction
 from tests.support.plugins.machine import require
 

@@ -13,8 +13,8 @@ import pytest
 import rpcgen_py
 from _sunrpc_stdlib.cmdline.command_group import CommandGroup
 from ipc_suite.cli.main import PROGRAM as IPC_SUITE
-from kvstore.cli.main import PROGRAM as KVCTL
-from kvstore.server import options as kvd
+from kvstore.kvctl.main import PROGRAM as KVCTL
+from kvstore.kvd.server import options as kvd
 from rpcgen_py.cli.main import PROGRAM as RPCGEN_PY
 from rpcgen_py.cli.main import main
 from sunrpc_calc import server_command as calc_server

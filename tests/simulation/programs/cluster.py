@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 from kvstore.client.async_store import AsyncStore
 from kvstore.client.base.settings import Settings
-from tests.kvstore.mvcc.reference_store import Limits
+from tests.kvstore.kvd.mvcc.reference_store import Limits
 from tests.simulation.programs import applications, lease_programs, watching_programs
 from tests.simulation.programs.applications import Application, Program
 from tests.simulation.programs.ledger import Ledger
@@ -50,7 +50,7 @@ _SMALL_PAGES = {
     "kvstore.client.calls.batch_reads.BATCH_SIZE": 2,
     "kvstore.client.calls.changes.DELETE_STEP": 2,
     "kvstore.client.calls.reads._NAMES_PAGE_SIZE": 2,
-    "kvstore.mvcc.ranges.DEFAULT_LIMIT": 2,
+    "kvstore.kvd.mvcc.ranges.DEFAULT_LIMIT": 2,
     "kvstore._generated.kv.KV_EVENTS_MAX": 1,
     "kvstore._generated.kv.KV_LEASES_MAX": 2,
 }
@@ -59,7 +59,7 @@ _SHORT_QUEUES = {
     "kvstore.client.calls.call_queues.MAX_CONCURRENT_PAGES": 1,
     "kvstore.client.calls.call_queues.MAX_CONCURRENT_CHANGES": 4,
     "kvstore.client.drivers.long_polls.MAX_POLLS": 2,
-    "kvstore.service.forwarding.MAX_CALLS": 3,
+    "kvstore.kvd.service.forwarding.MAX_CALLS": 3,
 }
 _BUSY_RUNS = 0.4
 """The share of runs with many calls and few outages, in which programs race with each other."""

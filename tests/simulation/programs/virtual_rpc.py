@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from _sunrpc_stdlib.cleanup import run_cleanup
-from kvstore._generated import command as commands
 from kvstore._generated import kv
 from kvstore.client.calls import read_modify_write
 from kvstore.client.calls.call_runner import CallRunner
 from kvstore.client.drivers import async_driver
-from kvstore.config import NodeConfig
-from kvstore.engine.cluster.node.deadlines import Deadlines
-from kvstore.engine.cluster.node.node import Node
-from kvstore.engine.cluster.node.space_waiters import SpaceWaiters
-from kvstore.engine.queues import Slots
-from kvstore.mvcc.command_results import RequestError
-from kvstore.service.forwarding import LeaderForwarder, execute_forwarded_call
-from kvstore.service.in_process_calls import pass_result
-from kvstore.service.kv_service import KvService
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd.config import NodeConfig
+from kvstore.kvd.engine.cluster.node.deadlines import Deadlines
+from kvstore.kvd.engine.cluster.node.node import Node
+from kvstore.kvd.engine.cluster.node.space_waiters import SpaceWaiters
+from kvstore.kvd.engine.queues import Slots
+from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.service.forwarding import LeaderForwarder, execute_forwarded_call
+from kvstore.kvd.service.in_process_calls import pass_result
+from kvstore.kvd.service.kv_service import KvService
 from rpcgen_py import DeferredReply, Identity, Peer
 from rpcgen_py.errors import ConnectError, NotSentError, ReplyError, ReplyTimeout
 from tests.simulation.nodes import NodeMember
@@ -52,8 +52,11 @@ ends with attempts that were certainly not executed, after one that may have bee
 _SETBACKS = (kv.KV_COMPACTED, kv.KV_LEASE_UNKNOWN)
 """Errors from which the client recovers with further calls. Some outages aim at those calls."""
 _MODULES_WITH_CLOCKS = (
-    "kvstore.service.", "kvstore.engine.queues", async_driver.__name__, run_cleanup.__module__,
-)  # fmt: skip
+    "kvstore.kvd.service.",
+    "kvstore.kvd.engine.queues",
+    async_driver.__name__,
+    run_cleanup.__module__,
+)
 
 # ---------------------------------------------------------------------- nodes
 

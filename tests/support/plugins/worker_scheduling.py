@@ -27,12 +27,13 @@ _LONGEST = (
     "tests/properties/",
     "tests/faults/",
     "tests/docs/",
-    "tests/kvstore/api/etcd_compat/",
+    "tests/kvstore/kvd/api/etcd_compat/",
     "tests/kvstore/client/drivers/test_interruptions.py",
-    "tests/kvstore/server/",
-    "tests/kvstore/local_cluster/",
+    "tests/kvstore/kvd/server/",
+    "tests/kvstore/kvd/local_cluster/",
     "tests/kvstore/hotcache/",
-    "tests/kvstore/cli/",
+    "tests/kvstore/kvd/cache_writer/",
+    "tests/kvstore/kvctl/",
     "tests/interop/",
     "tests/ipc_suite/",
     "tests/rpcgen_py/runtime/transport/",
@@ -41,10 +42,10 @@ _LONGEST = (
 
 _NEVER_WAITING = (
     "tests/architecture/",
-    "tests/kvstore/engine/cluster/replica/",
-    "tests/kvstore/mvcc/",
-    "tests/kvstore/raft/",
-    "tests/kvstore/storage/",
+    "tests/kvstore/kvd/engine/cluster/replica/",
+    "tests/kvstore/kvd/mvcc/",
+    "tests/kvstore/kvd/raft/",
+    "tests/kvstore/kvd/storage/",
     "tests/rpcgen_py/compiler/",
 )
 """Tests to run last in a share. They only compute, so the last few workers keep all cores busy."""

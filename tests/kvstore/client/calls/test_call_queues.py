@@ -25,7 +25,7 @@ from kvstore.client.calls.call_queues import (
 )
 from kvstore.client.calls.leases import LeaseKeeper
 from kvstore.client.calls.registration import ServiceRegistration
-from kvstore.server.rpc_server import MAX_BYTES
+from kvstore.kvd.server.rpc_server import MAX_BYTES
 from tests.kvstore.changes import EVERYTHING
 from tests.kvstore.client.fake_driver import TIMEOUT, FakeDriver, get, keepalive, put, run_call
 

@@ -12,7 +12,7 @@ import pytest
 
 import kvstore
 from kvstore import Store, errors
-from kvstore.mvcc import events as mvcc_events
+from kvstore.kvd.mvcc import events as mvcc_events
 from tests.kvstore import cluster as processes
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import kvctl

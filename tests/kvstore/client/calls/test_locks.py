@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvstore import errors
-from kvstore.cli.base.exit_codes import ExitCode
+from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Kvd, kvctl, started
 from tests.support.environment.network_namespaces import command, first_line
 

@@ -133,7 +133,7 @@ def test_holder_with_long_ttl_watches_again_after_an_error(
 def test_poll_waits_longer_than_a_node_does(connect: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("async_txn_and_watch", "_generated.txn_and_watch"):
         monkeypatch.setattr(f"kvstore.client.{module}.POLL_SECONDS", 0.02)
-    monkeypatch.setattr("kvstore.service.watches.Watches._wait_time", lambda *_: 0.02)
+    monkeypatch.setattr("kvstore.kvd.service.watches.Watches._wait_time", lambda *_: 0.02)
     with Cluster(size=1) as cluster, connect(cluster.servers, timeout=60) as store:
         watch, start = store.watch("k"), time.monotonic()
         assert watch.poll(wait=0.2) == ()

@@ -20,7 +20,7 @@ from kvstore.client.calls.retry import (
     RetryPlan,
 )
 from kvstore.errors import KvError
-from kvstore.service.health import RETRY_AFTER_MS
+from kvstore.kvd.service.health import RETRY_AFTER_MS
 
 A, B, C = "tcp://a:1", "tcp://b:1", "tcp://c:1"
 

@@ -15,7 +15,7 @@ import pytest
 
 from kvstore import errors
 from kvstore._generated import kv
-from kvstore.cli.base.exit_codes import exit_code_for
+from kvstore.kvctl.base.exit_codes import exit_code_for
 from rpcgen_py import TlsOptions
 from tests.interop import c_store
 from tests.kvstore.client.both_clients import LIBRARIES
@@ -338,7 +338,7 @@ KVCTL = f"""
 import _socket, sys
 from tests.kvstore.contract.clients.names import getaddrinfo
 _socket.getaddrinfo = getaddrinfo
-from kvstore.cli.base import arguments
+from kvstore.kvctl.base import arguments
 arguments.DEFAULT_TIMEOUT = {PATIENCE}
 sys.argv[0] = "kvctl"
 from kvstore.entry_points import kvctl

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from tests.kvstore.client import fake_cluster
 from tests.kvstore.cluster import Cluster, Kvd, kvctl
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdKvd, EtcdNodes
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd, EtcdNodes
 
 Resource = TypeVar("Resource")
 

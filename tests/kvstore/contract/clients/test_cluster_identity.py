@@ -25,7 +25,7 @@ pytestmark = pytest.mark.never_retried
 KVD_THAT_STAYS_NEW = """
 import sys
 from kvstore import entry_points
-from kvstore.service import requests
+from kvstore.kvd.service import requests
 requests._CONTACT_TIME = 3600.0
 sys.exit(entry_points.kvd())
 """

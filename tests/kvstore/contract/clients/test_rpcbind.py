@@ -10,7 +10,7 @@ from kvstore import errors
 from tests.faults.network import thread_on
 from tests.kvstore.cluster import tls_flags
 from tests.kvstore.contract.clients.scenes import MEMORY, OUTAGE, RAFT, Scene, fails, scenario
-from tests.kvstore.registered_kvd import RegisteredKvd
+from tests.kvstore.kvd.registered_kvd import RegisteredKvd
 from tests.support.environment.certificates import Authority
 from tests.support.environment.network_namespaces import PrivateHost
 

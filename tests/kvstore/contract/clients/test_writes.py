@@ -26,7 +26,7 @@ from tests.kvstore.contract.clients.scenes import (
     scenario,
     wait_until,
 )
-from tests.kvstore.engine.etcd.cluster import EtcdCluster, EtcdNodes
+from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdNodes
 
 
 def numbers(calls: list[Call]) -> set[tuple[int, int]]:

@@ -1,0 +1,32 @@
+"""`kvctl completion`, which prints one of the scripts in `kvstore/kvctl/completion`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvstore import kvctl
+from kvstore.kvctl.base.output import write
+
+if TYPE_CHECKING:
+    import argparse
+
+    from kvstore.kvctl.base.arguments import CommandParser
+
+SCRIPTS: Final = {"bash": "bash/kvctl", "zsh": "zsh/_kvctl", "fish": "fish/kvctl.fish"}
+"""Completion scripts."""
+
+
+def configure_completion(parser: CommandParser) -> None:
+    """Add the arguments of `completion`."""
+    parser.add_argument("shell", metavar="SHELL", choices=SCRIPTS, help="bash, zsh or fish")
+    parser.examples = (
+        "source <(kvctl completion bash)",
+        'eval "$(kvctl completion zsh)"',
+        "kvctl completion fish | source",
+    )
+
+
+def run_completion(options: argparse.Namespace) -> None:
+    """Print the completion script for a shell."""
+    write((Path(kvctl.__file__).parent / "completion" / SCRIPTS[options.shell]).read_bytes())

@@ -1,0 +1,262 @@
+"""A node's entries in rpcbind, through which C programs find it.
+
+rpcbind has room for one server of each program, and a host may run several nodes. So each node
+checks the entries every second, and takes them over if they are missing or their server is gone.
+Any member of a cluster can serve its clients, so a member also replaces another that does not
+reply. Clients must stay with their cluster, so a node that has seen another cluster's entry leaves
+the place to that cluster, even while it is down.
+
+A local cluster (`kvctl cluster`) is a trial, and must not get the clients of a real one. So it
+stays out for good once it has seen another cluster's entry, and other nodes replace its entries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final
+
+from kvstore._generated import admin, kv
+from kvstore.kvd.engine.interface import start_background_task
+from kvstore.kvd.local_cluster.cluster_file import NO_RPCBIND_MARKER
+from kvstore.kvd.local_cluster.processes import running_clusters
+from rpcgen_py import TlsOptions, connect, parse_address
+from rpcgen_py.errors import RpcError
+from rpcgen_py.lowlevel import (
+    CHECK_INTERVAL,
+    STOPPING_ERRORS,
+    SYSTEM_RPCBINDS,
+    already_registered_error,
+    format_universal_address,
+    local_rpcbind,
+    missing_entries,
+    probe,
+    remove_stale_entry,
+    services_of,
+    unregister,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+    from pathlib import Path
+
+    from kvstore.kvd.engine.interface import NodeView
+    from kvstore.kvd.server.logs import StatusOutput
+    from kvstore.kvd.server.options import KvdOptions
+    from rpcgen_py import Address, Service
+
+log = logging.getLogger(__name__)
+
+_STAYS_OUT: Final = "another cluster was registered, and may return; a restart registers this node"
+
+_TIMEOUT: Final = 2.0
+"""Seconds to wait for a reply of rpcbind."""
+
+
+def create_entries(
+    addresses: Sequence[Address], advertised: str, options: KvdOptions
+) -> RpcbindEntries:
+    """Return the entries of a node that listens at `addresses`."""
+    if options.local_cluster is not None:
+        return _LocalClusterEntries(addresses, options.local_cluster, options.peers)
+    if (tls := options.tls) is None or not (tls.required and advertised):
+        return RpcbindEntries(addresses)
+    # Another node of this host has a certificate for the same name, or even the same certificate.
+    name = parse_address(advertised).host
+    return RpcbindEntries(
+        addresses, TlsOptions(ca=tls.ca or tls.cert, cert=tls.cert, key=tls.key, server_name=name)
+    )
+
+
+class RpcbindEntries:
+    """The store's entries. A node also serves without them.
+
+    If a server outside the cluster has one of them, the node leaves them to that server even after
+    it has exited, because it may be restarting. That ends once a member of this cluster is
+    registered, which takes a restart of that member.
+    """
+
+    def __init__(self, addresses: Iterable[Address], tls: TlsOptions | None = None) -> None:
+        self._tls = tls
+        self._services = services_of([kv.KV_V1], addresses)
+        self._cluster_id = 0
+        self._stays_out = False
+        self._member_entries: set[Service] = set()  # a removed member keeps its own until it exits
+        self._is_private = False  # the user's own portmapper stands in for rpcbind
+        self._problem = ""  # that of the last check, which was reported already
+        self._real_entry: Service | None = None  # saves reading all of /proc in each check
+
+    @asynccontextmanager
+    async def kept(self, engine: NodeView, output: StatusOutput) -> AsyncIterator[None]:
+        """Make sure that a node of this host is registered, until the end of the block."""
+        await self._check(engine, output.info, output.warn)
+        stopped = asyncio.Event()
+        task = start_background_task(self._keep(engine, stopped))
+        try:
+            yield
+        finally:
+            stopped.set()
+            await task  # if it were cancelled, its thread could register after `remove`
+            await self.remove()
+
+    async def remove(self) -> None:
+        """Remove the entries that have this node's address."""
+        try:
+            await asyncio.to_thread(self._unregister)
+        except (RpcError, OSError) as error:
+            log.warning("cannot remove this node from rpcbind: %s", error)
+
+    def _unregister(self) -> None:
+        with suppress(*STOPPING_ERRORS), local_rpcbind(start=False, timeout=_TIMEOUT) as rpcbind:
+            unregister(rpcbind, self._services)
+
+    async def _keep(self, engine: NodeView, stopped: asyncio.Event) -> None:
+        while not stopped.is_set():
+            try:
+                await asyncio.wait_for(stopped.wait(), CHECK_INTERVAL)
+            except TimeoutError:
+                await self._check(engine, partial(log.info, "%s"), partial(log.warning, "%s"))
+
+    async def _check(
+        self, engine: NodeView, inform: Callable[[str], None], warn: Callable[[str], None]
+    ) -> None:
+        """Take over the entries that no other server has, and report what has changed."""
+        self._cluster_id = engine.cluster_id
+        peers = [member.address for member in engine.members() if member.id != engine.node_id]
+        try:
+            has_registered = await asyncio.to_thread(self._take_over, peers)
+        except (RpcError, OSError) as error:
+            previous_problem, self._problem = self._problem, str(error)
+            if self._problem == previous_problem:
+                return
+            if not isinstance(error, STOPPING_ERRORS):
+                warn(f"not registered with rpcbind: {error}; clients must name the port")
+            else:  # most hosts do not run rpcbind, and kvctl does not need it
+                log.info("not registered with rpcbind: %s", error)
+            return
+        self._problem = ""
+        if has_registered:
+            version = kv.KV_V1
+            name = "a private portmapper" if self._is_private else "rpcbind"
+            program = f"program {version.program:#x}, version {version.number}"
+            inform(f"registered with {name}: {program}")
+
+    def _take_over(self, peers: Collection[str]) -> bool:
+        """Register where no other server is. Return whether anything was registered.
+
+        `peers` are the addresses of the other members. Raises `AlreadyRegisteredError` if a server
+        outside the cluster has an entry, and another `RpcError` if it had one, or if rpcbind fails.
+        """
+        with local_rpcbind(start=False, timeout=_TIMEOUT) as rpcbind:
+            self._is_private = rpcbind.address not in SYSTEM_RPCBINDS
+            vacancies = self._find_vacancies(missing_entries(rpcbind, self._services), peers)
+            if vacancies and self._stays_out:
+                raise RpcError(_STAYS_OUT)
+            has_registered = False
+            for service, stale_entry in vacancies.items():
+                if stale_entry is not None:
+                    remove_stale_entry(rpcbind, stale_entry)
+                if rpcbind.set(service):
+                    has_registered = True
+                elif rpcbind.supports_transport(service.netid):
+                    break  # another node was faster, and gets the other entries, too
+            return has_registered
+
+    def _find_vacancies(
+        self, missing: Mapping[Service, Service | None], peers: Collection[str]
+    ) -> dict[Service, Service | None]:
+        """Return the missing services that this node may register, with the entries to replace."""
+        vacancies: dict[Service, Service | None] = {}
+        states: dict[str, str] = {}  # by port, since a server has an entry for each transport
+        self._member_entries.intersection_update(missing.values())
+        for service, entry in missing.items():
+            if entry is None:
+                vacancies[service] = None
+                continue
+            address = format_universal_address(entry.address)
+            port = address.rpartition(":")[2]
+            state = states[port] = states.get(port) or probe(entry)
+            is_member = entry in self._member_entries or any(_may_be(address, p) for p in peers)
+            if not is_member and state == "alive" and entry != self._real_entry:
+                # Nodes that keep their data in one etcd don't know each other's addresses.
+                is_member = entry.netid != "local" and self._serves_our_cluster(address)
+            if is_member:
+                self._member_entries.add(entry)
+            if is_member and state == "alive":
+                self._stays_out = False
+            elif is_member or self._may_replace(entry, is_gone=state == "gone"):
+                vacancies[service] = entry
+            elif entry.netid != "local":  # a path does not tell whether it is a member's
+                self._stays_out = True
+                raise already_registered_error(entry, "that server is not a member of this cluster")
+        return vacancies
+
+    def _serves_our_cluster(self, address: str) -> bool:
+        """Ask the node at `HOST:PORT` for its cluster. Return False if it doesn't tell."""
+        with (
+            suppress(RpcError, ValueError),
+            connect(f"tcp://{address}", timeout=_TIMEOUT, tls=self._tls) as node,
+        ):
+            return node.call(admin.ADMIN_V1.ADMIN_CHALLENGE, b"").cluster_id == self._cluster_id
+        return False
+
+    def _may_replace(self, entry: Service, /, *, is_gone: bool) -> bool:
+        """Return whether to replace the entry of a server outside the cluster."""
+        if is_gone or entry == self._real_entry or entry.netid == "local":
+            return is_gone
+        address = format_universal_address(entry.address)
+        for ports in running_clusters().values():
+            if any(_may_be(address, f"localhost:{port}") for port in ports.values()):
+                return True
+        self._real_entry = entry
+        return False
+
+
+class _LocalClusterEntries(RpcbindEntries):
+    """The store's entries, for a node of the local cluster in `directory`.
+
+    A file there tells the other nodes, and later starts, that another cluster was registered.
+    """
+
+    def __init__(self, addresses: Iterable[Address], directory: Path, peers: Iterable[str]) -> None:
+        super().__init__(addresses)
+        self._marker = directory / NO_RPCBIND_MARKER
+        self._peers = tuple(peers)  # the log may still have their old ports
+
+    def _take_over(self, peers: Collection[str]) -> bool:
+        if os.path.lexists(self._marker):
+            self._unregister()  # the other cluster may not use all of our transports
+            self._stays_out = False  # the file alone decides, so that the user can delete it
+            return False
+        return super()._take_over((*peers, *self._peers))
+
+    def _may_replace(self, _entry: Service, /, *, is_gone: bool) -> bool:
+        try:
+            self._marker.touch()
+        except OSError:  # at least this node stays out
+            self._stays_out = True
+        return False  # a server that is gone may be restarting
+
+
+def _may_be(registered: str, advertised: str) -> bool:
+    """Return whether two addresses, each `HOST:PORT`, may be those of one server.
+
+    Host names are not resolved, since that can take long, so only their ports are compared.
+    """
+    (host, _, port), (other_host, _, other_port) = (
+        address.rpartition(":") for address in (registered, advertised)
+    )
+    if port != other_port:
+        return False
+    try:
+        ip = ip_address(host.strip("[]"))
+        if ip.is_unspecified or other_host == "localhost":
+            return ip.is_unspecified or str(ip) in {"127.0.0.1", "::1"}
+        other_ip = ip_address(other_host.strip("[]"))
+    except ValueError:
+        return True
+    return ip == other_ip or ip.version != other_ip.version

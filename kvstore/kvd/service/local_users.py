@@ -1,0 +1,151 @@
+"""The users of this host whom a node on loopback serves while its cluster has no policy.
+
+Any user can connect to a loopback port, so the node asks the kernel who owns each client's socket,
+as PostgreSQL's peer authentication does on Unix sockets. It serves its own user, root, and those of
+`--allow-user`. The members of `--cache-group` may read, which they need in order to use the cache.
+Everybody may see the status, which health checks need, and which has no keys or values.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from argparse import ArgumentTypeError
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from time import monotonic
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from _sunrpc_stdlib.socket_owners import NO_OWNER, listener_owner
+from kvstore._generated import kv
+from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.service.policy import (
+    HEALTH_CHECK,
+    MAX_CACHED,
+    Operation,
+    is_own_uid,
+    look_up_id,
+    overflow_id,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from kvstore.kvd.service.procedures import Rights
+    from rpcgen_py import Peer
+
+log = logging.getLogger(__name__)
+
+EVERYBODY: Final = "all"
+_GROUP: Final = "group:"
+
+ALLOW_USER_HELP: Final = (
+    f"also let this user of the host read and write all keys: a name, an id, {_GROUP}GROUP, or "
+    f"{EVERYBODY}. You can repeat this option"
+)
+
+OPEN_WARNING: Final = (
+    "this system does not say who owns a connection, so every local user can read and write all "
+    "keys; to prevent that, use TLS with client certificates, or a policy"
+)
+
+_MEMBERSHIP_SECONDS: Final = 5
+"""Seconds for which a user's groups are cached, because finding them takes milliseconds."""
+
+_PROCESS_GROUPS: Final = re.compile(rb"^Gid:\s(\d+)|^Groups:(.*)", re.MULTILINE)
+"""The real group of a process, and its supplementary ones: see proc_pid_status(5)."""
+
+
+class LocalUsers(NamedTuple):
+    """The users and groups that may do everything, and the group that may read.
+
+    `command` is the command that starts the node. A Unix socket's mode decides who can connect, so
+    its callers are checked only if the node `has_abstract_socket`, which has no mode.
+    """
+
+    uids: frozenset[int]
+    gids: frozenset[int]
+    cache_group: int | None = None
+    command: str = "kvd"
+    has_abstract_socket: bool = False
+
+    def check(self, peer: Peer, rights: Rights) -> None:
+        """Raise `RequestError` unless the caller, who is not an operator, has these rights."""
+        uid = peer.owner
+        if uid in self.uids or peer.certificate:  # --tls-ca has chosen whom to trust
+            return
+        if peer.transport == "unix" and not self.has_abstract_socket:
+            return
+        is_named = uid not in {None, NO_OWNER, overflow_id("uid")}
+        has_groups = is_named and (self.gids or self.cache_group is not None)
+        groups = _groups_of(uid, monotonic() // _MEMBERSHIP_SECONDS) if has_groups else ()
+        granted = {Operation.STATUS, Operation.READ if self.cache_group in groups else None}
+        denied = [right for right in rights if right[0] not in granted]
+        if not denied or not self.gids.isdisjoint(groups):
+            return
+        if is_named:
+            problem = f"user {uid} may not use this cluster, which belongs to user {os.geteuid()}"
+        elif uid == NO_OWNER:
+            problem = "the node cannot tell who owns this connection, which may be closed already"
+        else:
+            problem = "the caller is not a user of the node's namespace"
+        option = f"--allow-user={uid if is_named else EVERYBODY}"
+        reason = f"{problem}; to allow that, restart the nodes with {self.command} {option}"
+        if denied != [HEALTH_CHECK]:
+            log.warning("denied: %s", reason)
+        raise RequestError(kv.KV_DENIED, reason, kv.KV_REASON_POLICY)
+
+
+def can_identify_users(host: str, port: int) -> bool:
+    """Return whether the kernel names the users who connect to a node at this address."""
+    # In a user namespace that does not map the node's user, all users look alike.
+    return is_own_uid(os.geteuid()) and listener_owner((host, port)) is not None
+
+
+def parse_users(text: str) -> list[str]:
+    """Split the value of `--allow-user` at commas. Raises `ArgumentTypeError` for unknown names."""
+    names = [name.strip() for name in text.split(",")]
+    resolve_users(names)
+    return names
+
+
+def resolve_users(names: Iterable[str]) -> tuple[frozenset[int], frozenset[int]]:
+    """Return the user ids and group ids that `names` stand for. Raises `ArgumentTypeError`."""
+    uids, gids = set[int](), set[int]()
+    for name in names:
+        if name.startswith(_GROUP):
+            gids.add(account_id("group", name.removeprefix(_GROUP)))
+        elif name != EVERYBODY:
+            uids.add(account_id("user", name))
+    return frozenset(uids), frozenset(gids)
+
+
+def account_id(kind: str, name: str) -> int:
+    """Return the id of a "user" or a "group", given by name or id. Raises `ArgumentTypeError`."""
+    try:
+        return int(name) if name.isascii() and name.isdecimal() else look_up_id(kind, name)
+    except KeyError:
+        raise ArgumentTypeError(f"this host has no {kind} {name!r}") from None
+
+
+@lru_cache(MAX_CACHED)
+def _groups_of(uid: int, _period: float) -> set[int]:
+    """Return a user's groups, since the kernel reports only the user of a socket.
+
+    Besides the host's database, look at the user's processes, because systemd and Docker can give
+    them more groups.
+    """
+    import pwd  # Windows has none, but kvctl runs there
+
+    gids = set[int]()
+    with suppress(KeyError):
+        user = pwd.getpwuid(uid)
+        gids.update(os.getgrouplist(user.pw_name, user.pw_gid))
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # it has ended
+            if process.stat().st_uid == uid:
+                for words in _PROCESS_GROUPS.findall((process / "status").read_bytes()):
+                    gids.update(map(int, b" ".join(words).split()))
+    return gids

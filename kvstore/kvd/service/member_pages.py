@@ -1,0 +1,73 @@
+"""The addresses of the members' HTTP ports.
+
+They are not in the log, so a node asks each member for its address. It remembers the answers in
+memory, and so also knows the address of a member that is down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from kvstore._generated import kv
+from kvstore.kvd.service.in_process_calls import HEADER
+from kvstore.kvd.service.procedures import STATUS
+from kvstore.kvd.service.status import STATUS_PAGE
+from rpcgen_py.errors import RpcError, XdrError
+
+if TYPE_CHECKING:
+    from kvstore.kvd.engine.interface import NodeView
+    from kvstore.kvd.service.forwarding import LeaderForwarder
+
+_MEMBER_TIMEOUT: Final = 0.5
+"""Seconds to wait for the address of a member."""
+
+_CHECK_INTERVAL: Final = 1.0
+"""Seconds between checks for members that have started."""
+
+_START_MS: Final = 10_000
+"""Milliseconds of uptime within which a member that has an HTTP port begins to report it."""
+
+
+class MemberPages:
+    """The last known addresses of the other members' status pages."""
+
+    def __init__(self, engine: NodeView, forwarder: LeaderForwarder | None) -> None:
+        self._engine = engine
+        self._forwarder = forwarder
+        self._pages: dict[int, str] = {}
+        self._answered: set[int] = set()
+        """The members that have answered since they became reachable."""
+
+    async def follow_members(self) -> None:
+        """Ask each member whenever it becomes reachable, until this task is cancelled."""
+        while True:
+            members = self._engine.members()
+            reachable = {member.id for member in members if member.reachable}
+            self._answered &= reachable
+            await asyncio.gather(
+                *map(self.look_up, reachable - self._answered - {self._engine.node_id})
+            )
+            await asyncio.sleep(_CHECK_INTERVAL)
+
+    async def look_up(self, node_id: int) -> str:
+        """Return the address that another member reports, or else its last known one, or ""."""
+        if (status := await self._query_status(node_id)) is not None:
+            page = {field.name: field.value for field in status.properties}.get(STATUS_PAGE, "")
+            if page or status.uptime_ms > _START_MS:
+                self._pages[node_id] = page
+                self._answered.add(node_id)
+        return self._pages.get(node_id, "")
+
+    async def _query_status(self, node_id: int) -> kv.kv_status_ok | None:
+        if self._forwarder is None:
+            return None
+        # With `hops=1`, the member replies itself instead of forwarding the call.
+        arg = kv.kv_status_args(replace(HEADER, hops=1))
+        try:
+            reply = await self._forwarder.query_member(node_id, STATUS, arg, _MEMBER_TIMEOUT)
+        except (RpcError, XdrError):
+            return None
+        return reply.result.ok if isinstance(reply.result, kv.kv_status_result_KV_OK) else None
