@@ -17,6 +17,7 @@ For libraries:
 
 For commands and servers:
 
+- `entry_points`: the signals of a command that is starting, and the duties of process 1
 - `cmdline`: argument parsers, subcommands and output
 - `requirements`: messages about missing packages and unsupported systems
 - `stop_signals`: Ctrl-C and SIGTERM as requests to stop

@@ -1,9 +1,10 @@
 """Packages and operating systems that some commands need. pyproject.toml lists the packages."""
 
-from __future__ import annotations
-
 import sys
-from typing import NoReturn
+from typing import Final, NoReturn
+
+_EXTRAS: Final = {"google": "etcd", "pyqwest": "etcd", "PIL": "pictures"}
+"""The extra that installs each package that only some commands import."""
 
 
 def system_name() -> str:
@@ -29,6 +30,19 @@ def install_command(extra: str) -> str:
     pattern = re.compile(rf"([^; ]+) *;.*\bextra == .{extra}\W")
     matches = filter(None, map(pattern.match, requirements))
     return shlex.join(["pip", "install", *(match[1] for match in matches)])
+
+
+def report_missing_package(program: str, error: ModuleNotFoundError) -> int:
+    """Print how to install the optional package that is missing, and return the exit code.
+
+    If another package is missing, the installation is broken, so re-raise the error.
+    """
+    extra = _EXTRAS.get(str(error.name).partition(".")[0])
+    if extra is None:
+        raise error
+    install = install_command(extra)
+    sys.stderr.write(f"{program}: the Python package {error.name} is missing; run: {install}\n")
+    return 1
 
 
 def exit_unsupported_system(program: str, systems: str, feature: str = "this command") -> NoReturn:

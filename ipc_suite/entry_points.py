@@ -9,17 +9,15 @@ import signal
 import sys
 from typing import NoReturn
 
-from _sunrpc_stdlib.cmdline import leave_process_1
+from _sunrpc_stdlib.entry_points import prepare_process
+from _sunrpc_stdlib.requirements import exit_unsupported_system, report_missing_package
 
 
 def main() -> int:
     """Run `ipc_suite`; return its exit code."""
     if sys.platform != "linux":
-        from _sunrpc_stdlib.requirements import exit_unsupported_system
-
         exit_unsupported_system("ipc_suite", "Linux")
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-    leave_process_1()
+    prepare_process()
     from ipc_suite.cli.main import PROGRAM
     from ipc_suite.errors import MissingPackageError, importing_for
 
@@ -34,13 +32,7 @@ def main() -> int:
         sys.stderr.write(f"{error}\n")
         return 1
     except ModuleNotFoundError as error:
-        if error.name != "PIL":
-            raise
-        from _sunrpc_stdlib.requirements import install_command
-
-        command = install_command("pictures")
-        sys.stderr.write(f"ipc_suite: the Python package {error.name} is missing; run: {command}\n")
-        return 1
+        return report_missing_package("ipc_suite", error)
 
 
 def _exit(number: int, _frame: object) -> NoReturn:

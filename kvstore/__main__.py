@@ -2,6 +2,6 @@
 
 import sys
 
-from kvstore.entry_points import kvctl
+from kvstore.kvctl.entry_point import kvctl
 
 sys.exit(kvctl())

@@ -17,7 +17,6 @@ PUBLIC_NAMES = {
         "discard_stdout": "_sunrpc_stdlib.cmdline.command_group",
         "file_mode": "_sunrpc_stdlib.cmdline.argument_types",
         "flag": "_sunrpc_stdlib.cmdline.argument_types",
-        "leave_process_1": "_sunrpc_stdlib.cmdline.init_process",
         "output_path": "_sunrpc_stdlib.cmdline.argument_types",
         "path": "_sunrpc_stdlib.cmdline.argument_types",
         "progress": "_sunrpc_stdlib.cmdline.progress_line",

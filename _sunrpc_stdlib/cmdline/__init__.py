@@ -40,7 +40,6 @@ if TYPE_CHECKING:
         report_output_error as report_output_error,
     )
     from _sunrpc_stdlib.cmdline.atomic_write import replace_atomically as replace_atomically
-    from _sunrpc_stdlib.cmdline.init_process import leave_process_1 as leave_process_1
     from _sunrpc_stdlib.cmdline.progress_line import progress as progress
     from _sunrpc_stdlib.cmdline.tables import cell as cell, table as table
 

@@ -16,6 +16,7 @@ from io import TextIOWrapper
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
+from _sunrpc_stdlib.entry_points import replace_closed_streams
 from _sunrpc_stdlib.requirements import system_name
 
 if TYPE_CHECKING:
@@ -74,7 +75,7 @@ class CommandGroup(NamedTuple):
     def run(self, arguments: Sequence[str] | None = None) -> int:
         """Run one subcommand and return its exit code. `arguments` default to `sys.argv`."""
         words = sys.argv[1:] if arguments is None else list(arguments)
-        _replace_closed_streams()
+        replace_closed_streams()
         _accept_all_characters()
         program, error_code = self.name, EXIT_USAGE
         try:
@@ -197,14 +198,6 @@ def is_closed_pipe(error: OSError) -> bool:
     if sys.platform == "win32" and error.errno == errno.EINVAL:
         return True
     return isinstance(error, BrokenPipeError)
-
-
-def _replace_closed_streams() -> None:
-    """Open /dev/null for standard streams that the caller has closed, for example with `>&-`."""
-    for name in ("stdin", "stdout", "stderr"):
-        if getattr(sys, name) is None:
-            mode = "r" if name == "stdin" else "w"
-            setattr(sys, name, os.fdopen(os.open(os.devnull, os.O_RDWR), mode, closefd=False))
 
 
 def _accept_all_characters() -> None:

@@ -1,18 +1,11 @@
 """Console entry points. Ctrl-C exits without a traceback, even during imports."""
 
-import signal
-
-
-def _prepare_process() -> None:
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-    from _sunrpc_stdlib.cmdline import leave_process_1
-
-    leave_process_1()
+from _sunrpc_stdlib.entry_points import prepare_process
 
 
 def server() -> int:
     """Run `calc-server`; return its exit code."""
-    _prepare_process()
+    prepare_process()
     from .server_command import main
 
     return main()
@@ -20,7 +13,7 @@ def server() -> int:
 
 def client() -> int:
     """Run `calc-client`; return its exit code."""
-    _prepare_process()
+    prepare_process()
     from .client_command import main
 
     return main()

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.entry_points import kvd
+from kvstore.kvd.entry_point import kvd
 from kvstore.kvd.mvcc.log_commands import ANY_POLICY
 from tests.faults import hot_key_reader
 from tests.simulation import node_mutants

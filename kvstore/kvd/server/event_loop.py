@@ -34,7 +34,7 @@ the event loop accepts a listener's whole backlog at once.
 def run_in_loop(work: Coroutine[Any, Any, T]) -> T:
     """Run `work` as the main task of this process, and return its result."""
     gc.freeze()  # the collector then skips the imported modules, which are never freed
-    gc.enable()  # `kvstore.entry_points` has disabled it
+    gc.enable()  # `kvd.entry_point` has disabled it
     gc.set_threshold(*_GC_THRESHOLDS)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         return runner.run(work)

@@ -54,19 +54,6 @@ This applies to each startup or shutdown message, and to the final flush of the 
 """
 
 
-def replace_closed_streams() -> None:
-    """Open /dev/null in place of closed standard streams, as after `>&-`.
-
-    Otherwise, new sockets would get their descriptors, and uvloop would abort the process when it
-    closes one of them.
-    """
-    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
-        pass
-    os.close(descriptor)
-    sys.stdout = sys.stdout or os.fdopen(1, "w", closefd=False)
-    sys.stderr = sys.stderr or os.fdopen(2, "w", closefd=False)
-
-
 def configure(level: str, log_format: str, node_id: int) -> BackgroundLogHandler:
     """Send the log to standard error until the returned handler is closed.
 

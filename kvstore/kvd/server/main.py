@@ -9,6 +9,7 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from _sunrpc_stdlib.entry_points import replace_closed_streams
 from _sunrpc_stdlib.guards.probes import exists
 from kvstore.cluster_key import ClusterKeyError
 from kvstore.kvd.engine.cluster.peers.discovery import MemberRefusedError, StartupError
@@ -17,7 +18,7 @@ from kvstore.kvd.engine.memory import memory_limit
 from kvstore.kvd.server.environment import name_variable
 from kvstore.kvd.server.event_loop import run_in_loop
 from kvstore.kvd.server.listeners import ListenError, accepted_flavors, load_certificates
-from kvstore.kvd.server.logs import StatusOutput, configure, replace_closed_streams
+from kvstore.kvd.server.logs import StatusOutput, configure
 from kvstore.kvd.server.options import parse
 from kvstore.kvd.server.process import load_cluster_key, run
 from kvstore.kvd.service.policy import PolicyError, read_policy

@@ -36,7 +36,7 @@ atexit.register(lambda: print(*sys.modules))
 sys.argv[0] = "kvctl"
 from kvstore.kvctl import quick_call
 quick_call._TIMEOUT = 30  # for a busy machine
-from kvstore.entry_points import kvctl
+from kvstore.kvctl.entry_point import kvctl
 sys.exit(kvctl())
 """
 

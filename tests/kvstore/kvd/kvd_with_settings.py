@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 import kvstore.kvd.server.main as kvd
-from kvstore import entry_points
+from kvstore.kvd import entry_point
 from kvstore.kvd.server import rpc_server
 from kvstore.kvd.server.options import KvdOptions, parse
 
@@ -26,7 +26,7 @@ def main() -> int:
         return options._replace(config=replace(options.config, **settings))
 
     kvd.parse = parse_with_settings  # type: ignore[attr-defined]
-    return entry_points.kvd()
+    return entry_point.kvd()
 
 
 if __name__ == "__main__":

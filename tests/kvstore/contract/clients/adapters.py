@@ -341,7 +341,7 @@ _socket.getaddrinfo = getaddrinfo
 from kvstore.kvctl.base import arguments
 arguments.DEFAULT_TIMEOUT = {PATIENCE}
 sys.argv[0] = "kvctl"
-from kvstore.entry_points import kvctl
+from kvstore.kvctl.entry_point import kvctl
 sys.exit(kvctl())
 """
 """kvctl with our resolver, and with more patience, because an option would bypass the shortcut."""

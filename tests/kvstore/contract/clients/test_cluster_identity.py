@@ -24,10 +24,10 @@ pytestmark = pytest.mark.never_retried
 
 KVD_THAT_STAYS_NEW = """
 import sys
-from kvstore import entry_points
+from kvstore.kvd import entry_point
 from kvstore.kvd.service import requests
 requests._CONTACT_TIME = 3600.0
-sys.exit(entry_points.kvd())
+sys.exit(entry_point.kvd())
 """
 """A kvd that waits an hour for the members of an earlier cluster to contact it, not two seconds."""
 

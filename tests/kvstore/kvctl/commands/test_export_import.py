@@ -120,7 +120,7 @@ def test_export_of_ten_thousand_keys(kvd: Kvd, tmp_path: Path) -> None:
 INTERRUPTED_KVCTL = """
 import itertools, os, sys, time
 from kvstore.kvctl.commands.import_ import BulkPut
-from kvstore.entry_points import kvctl
+from kvstore.kvctl.entry_point import kvctl
 
 def run(self, store, batches, progress, put_all=BulkPut.run, signal_number=int(sys.argv.pop())):
     put_all(self, store, itertools.islice(batches, 4), progress)

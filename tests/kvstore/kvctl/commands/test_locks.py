@@ -223,10 +223,10 @@ wait
 """A command whose background process prints a line for each SIGTERM."""
 
 KVCTL_WITH_GRACE_PERIOD = """
-from kvstore import entry_points
+from kvstore.kvctl import entry_point
 from kvstore.kvctl.base import child_command
 child_command.GRACE_PERIOD = {}
-raise SystemExit(entry_points.kvctl())
+raise SystemExit(entry_point.kvctl())
 """
 """Template for a kvctl with a custom grace period, in seconds."""
 

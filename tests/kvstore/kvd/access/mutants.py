@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import entry_points
+from kvstore.kvd import entry_point
 from tests.simulation.mutants import replaces
 
 
@@ -37,4 +37,4 @@ MUTANTS = {
 
 if __name__ == "__main__":
     MUTANTS[sys.argv.pop(1)](pytest.MonkeyPatch())
-    sys.exit(entry_points.kvd())
+    sys.exit(entry_point.kvd())

@@ -27,7 +27,7 @@ from tests.support.processes.fork_server import FORKED_PYTHON
 
 SLOW_PATH = """
 from kvstore.kvd.engine.cluster.node.node import Node
-from kvstore.entry_points import kvd
+from kvstore.kvd.entry_point import kvd
 Node.shared_reads = None
 kvd()
 """

@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 
 KVD_WITH_ENDLESS_LOG = """
 import asyncio
-from kvstore import entry_points
+from kvstore.kvd import entry_point
 from kvstore.kvd.engine.cluster.node.node import Node
 Node.open = lambda *_: asyncio.sleep(3600)
-entry_points.kvd()
+entry_point.kvd()
 """
 
 

@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from kvstore import entry_points
+from kvstore.kvd import entry_point
 
 if __name__ == "__main__":
     pytest.MonkeyPatch().setattr("kvstore.kvd.engine.etcd.key_space.has_filters", lambda _: False)
-    sys.exit(entry_points.kvd())
+    sys.exit(entry_point.kvd())

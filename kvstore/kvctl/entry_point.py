@@ -1,0 +1,39 @@
+"""The entry point of `kvctl`, which tries the shortcut before it imports the parser."""
+
+import gc
+import sys
+
+from _sunrpc_stdlib.entry_points import prepare_process
+
+
+def kvctl() -> int:
+    """Run `kvctl`; return its exit code."""
+    prepare_process(may_ignore_ctrl_c=True, after_fork=_hide_passwords)
+    # Most commands are short. Without this call and `gc.freeze` below, they would spend a fifth of
+    # their time looking for garbage in the imported modules, now and at exit.
+    gc.set_threshold(50_000)
+    try:
+        from kvstore.kvctl.quick_call import quick_call
+
+        code = quick_call(sys.argv[1:])
+        if code is not None:
+            return code
+        from kvstore.kvctl.failed_start import is_cluster_start, run_for_eval
+        from kvstore.kvctl.main import COMMANDS, PROGRAM
+
+        if is_cluster_start(sys.argv[1:], COMMANDS):
+            _hide_passwords()  # before the fork
+            return run_for_eval(PROGRAM.run)
+        return PROGRAM.run()
+    except ModuleNotFoundError as error:
+        from _sunrpc_stdlib.requirements import report_missing_package
+
+        return report_missing_package("kvctl", error)
+    finally:
+        gc.freeze()
+
+
+def _hide_passwords() -> None:
+    from kvstore.kvctl.process_title import hide_passwords
+
+    hide_passwords()
