@@ -12,6 +12,7 @@ from kvstore.kvctl.base.connections import open_admin
 from kvstore.kvctl.base.output import print_result, write_columns, write_json, write_line
 from kvstore.kvctl.commands.nodes import member_as_json
 from kvstore.kvd.engine.addresses import is_loopback
+from rpcgen_py import parse_address
 from rpcgen_py.security_arguments import client_tls
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ def run_member_add(options: argparse.Namespace) -> None:
     added = [member for member in members.members if member.node_id not in old_ids]
     for member in added:
         message = f"member {member.node_id} added as a learner at {member.address}"
-        if not is_loopback(member.address.rpartition(":")[0].strip("[]")):
+        if not is_loopback(parse_address(member.address).host):
             write_line(
                 f"{message}; start it like the other nodes, with --id={member.node_id} in "
                 "/etc/sunrpc-kv/kvd.options"
@@ -147,12 +148,11 @@ def kvd_command_line(
     An empty `key_file` means the default cluster key. With `tls`, the command has placeholders for
     the names of the certificate files.
     """
-    address = members[node_id]
-    host, _, port = address.rpartition(":")
-    words = [f"--id={node_id}", f"--port={port}"]
-    if not is_loopback(host.strip("[]")):
-        any_address = "[::]" if host.startswith("[") else "0.0.0.0"  # noqa: S104 (the other nodes must reach it)
-        words += [f"--listen={any_address}", f"--advertise={address}"]
+    address = parse_address(members[node_id])
+    words = [f"--id={node_id}", f"--port={address.port}"]
+    if not is_loopback(address.host):
+        any_address = "[::]" if ":" in address.host else "0.0.0.0"  # noqa: S104 (the other nodes must reach it)
+        words += [f"--listen={any_address}", f"--advertise={members[node_id]}"]
     if directory is not None:
         words.append(f"--data-dir={directory}")
     peers = ",".join(

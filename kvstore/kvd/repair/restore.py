@@ -63,6 +63,7 @@ from kvstore.kvd.storage.snapshots import SnapshotStore, cluster_of_snapshots
 from kvstore.kvd.storage.stored_log import SnapshotPoint
 from kvstore.kvd.storage.vfs import BINARY, OsFile, OsVfs
 from kvstore.kvd.storage.wal import Wal
+from rpcgen_py import parse_address
 from rpcgen_py.errors import XdrError
 
 if TYPE_CHECKING:
@@ -198,13 +199,9 @@ def _check_missing(paths: Iterable[Path]) -> None:
 
 def _local_ports(addresses: Mapping[int, str]) -> dict[int, int]:
     """Return the members' ports by id, or nothing if a local cluster cannot serve an address."""
-    ports = {}
-    for node_id, address in addresses.items():
-        host, _, port = address.rpartition(":")
-        if host not in {"localhost", "127.0.0.1"}:
-            return {}
-        ports[node_id] = int(port)
-    return ports
+    members = {node_id: parse_address(address) for node_id, address in addresses.items()}
+    is_local = all(member.host in {"localhost", "127.0.0.1"} for member in members.values())
+    return {node_id: member.port for node_id, member in members.items()} if is_local else {}
 
 
 def _addresses_by_id(members: Mapping[str, int], state_machine: StateMachine) -> dict[int, str]:

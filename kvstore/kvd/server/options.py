@@ -389,14 +389,13 @@ def _retention(text: str) -> Retention:
 
 
 def _http_port(text: str) -> Address | int:
-    host, colon, port = text.rpartition(":")
-    if not colon:
-        return _port(port)
+    if ":" not in text:
+        return _port(text)
     try:
         address = listening_address(text)
     except ValueError as error:
         raise ArgumentTypeError(str(error)) from None
-    if address.transport != "tcp" or not host:
+    if address.transport != "tcp" or text.startswith(":"):
         raise ArgumentTypeError(f"{text!r} is not PORT or HOST:PORT")
     return address
 
@@ -592,7 +591,7 @@ def _etcd_endpoint(engine: str, text: str) -> str:
     if "://" in text:
         hint = "; for TLS, use --etcd-login" if text.startswith("https:") else ""
         raise ValueError(f"--engine={engine}: leave out {text.partition('://')[0]}://{hint}")
-    has_port = text.rpartition(":")[2].isdecimal() and not text.endswith("]")
+    has_port = ":" in text and not text.endswith("]")
     try:
         address = parse_address(text if has_port else f"{text}:{_ETCD_PORT}")
     except ValueError as error:

@@ -52,7 +52,7 @@ from kvstore.kvd.service.requests import (
 )
 from kvstore.kvd.service.status import StatusReport, package_version
 from kvstore.kvd.service.watches import Watches
-from rpcgen_py import Identity, Peer, ProcessCredentials
+from rpcgen_py import Identity, Peer, ProcessCredentials, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -229,10 +229,10 @@ class KvService(kv.KV_V1AsyncServer):
         if viewer is not None and self.local_users is not None:
             self.local_users.check(viewer.peer, [(Operation.READ, ALL_KEYS)])
         addresses = {member.node.id: member.node.address for member in self.report.members()}
-        host = addresses.get(self.engine.node_id, "").rpartition(":")[0]
+        own_address = addresses.get(self.engine.node_id)
         policy = self.policy
         return await self._change_stats.compute_rates(
-            host or "localhost",
+            parse_address(own_address).host if own_address else "localhost",
             lambda namespace, key: viewer is None or policy.may_read(viewer, namespace, key),
         )
 

@@ -157,7 +157,8 @@ def _caller_path(identity: Identity, host: str) -> tuple[str, ...]:
     if not name and caller.uid is not None:
         name = f"uid {caller.uid}"
     if peer.host and not is_loopback(peer.host):
-        host = f"[{peer.host}]" if ":" in peer.host else peer.host
+        host = peer.host
+    host = f"[{host}]" if ":" in host else host
     source = f" pid {peer.process.pid}" if peer.process else f":{peer.port}"
     return (name, f" at {host}", source) if name else (host, source)
 

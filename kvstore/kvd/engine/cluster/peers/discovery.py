@@ -126,7 +126,8 @@ class _Discovery:
         A stranger there may be relaying the hello, so that the cluster forms without that node.
         """
         has_other_id = self._rules.is_self(hello) and node_id not in {0, hello.node}
-        has_other_port = address.rpartition(":")[2] != hello.address.rpartition(":")[2]
+        own_port = hello.address and parse_address(hello.address).port
+        has_other_port = own_port != parse_address(address).port
         if not hello.cluster_id and (has_other_id or has_other_port):
             raise HandshakeError(
                 f"it leads to node {hello.node} at {hello.address}; check --peers, and that node's "
@@ -332,7 +333,7 @@ def _form_new_cluster(
                 f"{reply.address}: node {node_id} has found {len(hello.initial_members)} of "
                 f"{hello.expected} nodes ({names})"
             )
-        is_remote = not is_loopback(reply.address.rpartition(":")[0].strip("[]"))
+        is_remote = not is_loopback(parse_address(reply.address).host)
         if missing_nodes and is_remote and hello.address != reply.address:
             # One of the missing addresses may be the public one of this node.
             reasons.append(
