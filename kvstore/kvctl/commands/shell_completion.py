@@ -13,13 +13,12 @@ if TYPE_CHECKING:
 
     from kvstore.kvctl.base.arguments import CommandParser
 
-SCRIPTS: Final = {"bash": "bash/kvctl", "zsh": "zsh/_kvctl", "fish": "fish/kvctl.fish"}
-"""Completion scripts."""
+SHELLS: Final = ("bash", "zsh", "fish")
 
 
 def configure_completion(parser: CommandParser) -> None:
     """Add the arguments of `completion`."""
-    parser.add_argument("shell", metavar="SHELL", choices=SCRIPTS, help="bash, zsh or fish")
+    parser.add_argument("shell", metavar="SHELL", choices=SHELLS, help="bash, zsh or fish")
     parser.examples = (
         "source <(kvctl completion bash)",
         'eval "$(kvctl completion zsh)"',
@@ -29,4 +28,4 @@ def configure_completion(parser: CommandParser) -> None:
 
 def run_completion(options: argparse.Namespace) -> None:
     """Print the completion script for a shell."""
-    write((Path(kvctl.__file__).parent / "completion" / SCRIPTS[options.shell]).read_bytes())
+    write((Path(kvctl.__file__).parent / f"completion/kvctl.{options.shell}").read_bytes())

@@ -1,4 +1,4 @@
-"""A copy of the files that the package is built from."""
+"""The product's packages, and a copy of the files that they are built from."""
 
 from __future__ import annotations
 
@@ -6,15 +6,16 @@ import shutil
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[3]
+PACKAGES = {
+    marker.parent.name: marker.parent
+    for pattern in ("*/py.typed", "calc/*/py.typed")
+    for marker in sorted(PROJECT.glob(pattern))
+}
+"""The directory of each top-level package of the product."""
+
 DIRECTORIES = (
-    "LICENSES",
-    "calc",
-    "deploy",
-    "interfaces",
-    "ipc_suite",
-    "kvstore",
-    "rpcgen_py",
-    "_sunrpc_stdlib",
+    *("LICENSES", "deploy", "interfaces", "tools"),
+    *(path.relative_to(PROJECT).parts[0] for path in PACKAGES.values()),
 )
 FILES = ("LICENSE", "README.md", "pyproject.toml")
 
