@@ -163,7 +163,7 @@ class Examples:
     async def callable(self, function: Function) -> Callable[..., Any]:
         """Return a function, bound to a new object if it is a method."""
         if function.method:
-            return getattr(await self.instance(function.owner.__name__), function.method)  # type: ignore[no-any-return]
+            return getattr(await self.instance(function.owner.__name__), function.method)
         generated = {
             rpcgen_py.GeneratedClient: calc.CALC_V1Client,
             rpcgen_py.GeneratedAsyncClient: calc.CALC_V1AsyncClient,

@@ -1,4 +1,4 @@
-"""Code that tests share must be in a helper module, because mypy does not check test files."""
+"""Code that tests share must be in a helper module, because only pytest may import a test file."""
 
 from __future__ import annotations
 

@@ -157,7 +157,7 @@ def main(servers: str, path: str, seed: str, *keys: str) -> None:
 
     threading.Thread(target=wait, daemon=True).start()
     # In seconds, so that this reader sticks to the given node.
-    members.FIRST_PAUSE = 1e6  # type: ignore[misc]
+    members.FIRST_PAUSE = 1e6
     out = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     with kvstore.connect(servers, timeout=NODE_TIMEOUT, local_cache=True) as store:
         sampler = GetSampler(lambda sample: os.write(out, to_line(sample)))

@@ -53,11 +53,11 @@ async def call_with_both_clients(echo: Any, address: Any, server_kind: str) -> N
 
 
 async def serve_and_call(echo: Any) -> None:
-    class Echo(echo.ECHO_V1Server):  # type: ignore[misc]
+    class Echo(echo.ECHO_V1Server):
         def ECHO(self, message: object, context: object) -> object:
             return message
 
-    class AsyncEcho(echo.ECHO_V1AsyncServer):  # type: ignore[misc]
+    class AsyncEcho(echo.ECHO_V1AsyncServer):
         async def ECHO(self, message: object, context: object) -> object:
             return message
 

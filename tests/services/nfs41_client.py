@@ -11,7 +11,7 @@ import asyncio
 import sys
 from typing import Any
 
-import nfs41 as x  # type: ignore[import-not-found]  # the test generates it
+import nfs41 as x
 
 from rpcgen_py import AuthSys, connect_async, expect, find
 

@@ -37,5 +37,5 @@ class CorruptingNode(Node):
 
 
 if __name__ == "__main__":
-    raft_backend.Node = CorruptingNode  # type: ignore[attr-defined]  # `main` starts this class
+    raft_backend.Node = CorruptingNode  # `main` starts this class
     sys.exit(main())

@@ -67,10 +67,10 @@ def inject_faults(file: Path) -> None:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
         return create(self, path)
 
-    OsFile.sync = faulty_sync  # type: ignore[method-assign]
-    OsVfs.create = faulty_create  # type: ignore[method-assign]
-    OsVfs.free_bytes = lambda *path: 0 if current_fault() == NO_BYTES else free_bytes(*path)  # type: ignore[method-assign]
-    OsVfs.free_files = lambda *path: 0 if current_fault() == NO_INODES else free_files(*path)  # type: ignore[method-assign]
+    OsFile.sync = faulty_sync
+    OsVfs.create = faulty_create
+    OsVfs.free_bytes = lambda *path: 0 if current_fault() == NO_BYTES else free_bytes(*path)
+    OsVfs.free_files = lambda *path: 0 if current_fault() == NO_INODES else free_files(*path)
 
 
 if __name__ == "__main__":

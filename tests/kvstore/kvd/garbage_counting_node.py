@@ -55,6 +55,6 @@ def free_bytes(self: OsVfs, directory: Path) -> int:
 
 if __name__ == "__main__":
     vars(event_loop)["_GC_THRESHOLDS"] = (0,)
-    OsVfs.free_bytes = free_bytes  # type: ignore[method-assign]
+    OsVfs.free_bytes = free_bytes
     signal.signal(signal.SIGURG, print_garbage)
     sys.exit(main())

@@ -19,13 +19,13 @@ def main() -> int:
     The object may also have `max_bytes`, for the limits of the RPC server.
     """
     settings = json.loads(sys.argv.pop(1))
-    rpc_server.MAX_BYTES = settings.pop("max_bytes", rpc_server.MAX_BYTES)  # type: ignore[misc]
+    rpc_server.MAX_BYTES = settings.pop("max_bytes", rpc_server.MAX_BYTES)
 
     def parse_with_settings(arguments: Sequence[str] | None) -> KvdOptions:
         options = parse(arguments)
         return options._replace(config=replace(options.config, **settings))
 
-    kvd.parse = parse_with_settings  # type: ignore[attr-defined]
+    kvd.parse = parse_with_settings
     return entry_point.kvd()
 
 

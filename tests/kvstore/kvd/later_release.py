@@ -135,5 +135,5 @@ def _with_append(command: commands.command) -> commands.command:
 
 
 if __name__ == "__main__":
-    raft_backend.Node = LaterNode  # type: ignore[attr-defined]  # the class that `main` instantiates
+    raft_backend.Node = LaterNode  # the class that `main` instantiates
     sys.exit(main())

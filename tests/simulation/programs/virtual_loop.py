@@ -58,14 +58,14 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def time(self) -> float:
         return self._events.now / SECOND
 
-    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
+    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> Any:
         handle = _Handle(callback, args, context)
         if not self._next_turn:
             self._later(_TURN_TIME, self.run, self._run_turn)
         self._next_turn.append(handle)
         return handle
 
-    def call_at(  # type: ignore[override]
+    def call_at(
         self, when: float, callback: Any, *args: Any, context: Context | None = None
     ) -> Any:
         handle = _Handle(callback, args, context)
@@ -73,12 +73,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._later(delay + _TURN_TIME, self.run, handle.run)
         return handle
 
-    def call_later(  # type: ignore[override]
+    def call_later(
         self, delay: float, callback: Any, *args: Any, context: Context | None = None
     ) -> Any:
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
-    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override]
+    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         task = super().create_task(coro, **options)
         self.tasks[task] = None
         task.add_done_callback(self.tasks.pop)

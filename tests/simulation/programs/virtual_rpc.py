@@ -80,7 +80,7 @@ class VirtualNode(Node):
         super(Node, self).__init__(member.loop, replica, None, scan_step=3)
         self.config = NodeConfig(node_id=member.id, data_dir=Path())
         self.cluster_id, self.node_id = 1, member.id
-        self._clock = member.clock  # type: ignore[assignment]
+        self._clock = member.clock
         self._deadlines = _VirtualDeadlines(member)
         self._scan_slots = Slots(2, "the write was queued behind other range writes")
         self._space_waiters = SpaceWaiters(0, lambda: False)
@@ -144,7 +144,7 @@ class ServingMember(NodeMember):
 
         if self._service is None:
             engine = VirtualNode(self)
-            self._service = KvService(engine, LeaderForwarder(engine, self))  # type: ignore[arg-type]
+            self._service = KvService(engine, LeaderForwarder(engine, self))
         result = execute(self._service)
         if isinstance(result, DeferredReply):
             pass_result(result, on_result)

@@ -108,7 +108,7 @@ async def observe(app: Application) -> None:
     app.check_read(await election.leader(), lambda r: ledger.lock_holder(ELECTION, r), position)
     previous: kv.kv_item | None = None
     with suppress(TimeoutError):
-        async with asyncio.timeout(3), aclosing(election.observe()) as leaders:  # type: ignore[type-var]
+        async with asyncio.timeout(3), aclosing(election.observe()) as leaders:
             async for leader in leaders:
                 # Each later leader → the first revision at which it leads
                 successors: dict[kv.kv_item, int] = {}

@@ -37,7 +37,7 @@ def chromium(width: int = 1280, height: int = 900) -> Iterator[Chrome]:
 
 
 def _read_log(browser: Chrome, name: str) -> list[str]:
-    return [entry["message"] for entry in browser.get_log(name)]  # type: ignore[no-untyped-call]
+    return [entry["message"] for entry in browser.get_log(name)]
 
 
 def console_messages(browser: Chrome) -> list[str]:

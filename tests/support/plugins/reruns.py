@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Generator
 
 import pytest
-import pytest_rerunfailures  # type: ignore[import-untyped]
+import pytest_rerunfailures
 
 # A test that crashes its worker is never retried. To track such tests, the plugin would start a
 # server thread, even with -n0, and Python warns of every fork while another thread runs.
 pytest_rerunfailures.HAS_PYTEST_HANDLECRASHITEM = False
 
 
-class FinalError(pytest.fail.Exception):  # type: ignore[misc, name-defined]
+class FinalError(pytest.fail.Exception):
     """A failure that load can't explain. `rerun_except` in pyproject.toml names this class."""
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from xdist.scheduler import EachScheduling, LoadFileScheduling  # type: ignore[import-untyped]
+from xdist.scheduler import EachScheduling, LoadFileScheduling
 
 from tests.support.plugins.machine import usable_cores
 
@@ -66,7 +66,7 @@ _OTHER_SHARES = pytest.StashKey[frozenset[Path]]()
 """The files that a worker leaves to the others."""
 
 
-class _FileScheduling(LoadFileScheduling):  # type: ignore[misc]  # xdist has no types
+class _FileScheduling(LoadFileScheduling):
     """All tests of a file run in one process, since they share fixtures, except for `_PARALLEL`."""
 
     def _split_scope(self, nodeid: str) -> str:
@@ -75,7 +75,7 @@ class _FileScheduling(LoadFileScheduling):  # type: ignore[misc]  # xdist has no
         return nodeid if nodeid.startswith(_PARALLEL) else super()._split_scope(nodeid)
 
 
-class _ShareScheduling(EachScheduling):  # type: ignore[misc]  # xdist has no types
+class _ShareScheduling(EachScheduling):
     """Each worker runs the tests that it has collected. It gets them in batches, so `-x` works."""
 
     BATCH = 25

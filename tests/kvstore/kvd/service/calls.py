@@ -8,13 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import UnionType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec import structs
 
 from kvstore._generated import kv
-from kvstore.kvd.engine.interface import ReadCall
 from kvstore.kvd.service.procedures import TABLE
 from rpcgen_py.runtime.programs.program import Version
 from tests.kvstore.changes import EVERYTHING, compare, delete_op, put_op, range_op, single, txn_op
@@ -143,10 +142,6 @@ class FakeReadCall:
 def read_call(deadline: float, **head: int) -> FakeReadCall:
     """Return a read call whose header is zero except for the fields in `head`."""
     return FakeReadCall(deadline, structs.replace(ZERO_HEADER, **head))
-
-
-if TYPE_CHECKING:
-    _: ReadCall = read_call(0)  # mypy checks that the fake has the whole interface
 
 
 def put(

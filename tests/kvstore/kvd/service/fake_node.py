@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from inspect import isawaitable
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -24,7 +24,7 @@ from kvstore.kvd.engine.cluster.peers.calls import MemberCalls
 from kvstore.kvd.engine.cluster.replica.watch_polls import WatchPolls
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.histogram import Histogram
-from kvstore.kvd.engine.interface import MonitoredEngine, ReadCall, ReadItem, random_id
+from kvstore.kvd.engine.interface import ReadCall, ReadItem, random_id
 from kvstore.kvd.engine.results import Commit, MemberView, ReplicaStatus
 from kvstore.kvd.mvcc.command_results import CommandResult, ErrorResult, RequestError, TxnDone
 from kvstore.kvd.mvcc.log_commands import check_change
@@ -350,12 +350,6 @@ class FakeNode:
         if events and state_machine.store.on_change is not None:
             items = [replace(event.item, mod_revision=revision) for event in events]
             state_machine.store.on_change(b"", items)
-
-
-if TYPE_CHECKING:
-    _: MonitoredEngine = (
-        FakeNode()
-    )  # mypy checks that the fake, and each of its parts, has the whole interface
 
 
 class FakeMemberCalls(MemberCalls):

@@ -419,10 +419,10 @@ class GatedVfs(OsVfs):
         self.prevents_new_segments = False
         self.sync_error = 0
 
-    def create(self, path: Path) -> File:  # type: ignore[override]  # as in `Vfs`
+    def create(self, path: Path) -> File:
         return _GatedFile(self, super().create(path), path)
 
-    def open(self, path: Path) -> File:  # type: ignore[override]  # as in `Vfs`
+    def open(self, path: Path) -> File:
         return _GatedFile(self, super().open(path), path)
 
 

@@ -78,11 +78,11 @@ VOID = accepted(SUCCESS)
 
 
 def add(args: bytes = SUM, **fields: object) -> bytes:
-    return call(PROGRAM, 1, ADD, args, **fields)  # type: ignore[arg-type]  # fields of `call`
+    return call(PROGRAM, 1, ADD, args, **fields)
 
 
 def sys(**fields: object) -> bytes:
-    return auth(1, sys_body(**fields))  # type: ignore[arg-type]  # fields of `sys_body`
+    return auth(1, sys_body(**fields))
 
 
 REJECTED_USER = sys(uid=UNWANTED)

@@ -165,7 +165,7 @@ class EtcdCluster:
         """Return the value of a metric. `name` is a regular expression, with all of its labels."""
         _, _, health = self._ports[member]
         _, page = fetch(health, "/metrics")
-        return float(re.search(rf"^{name} (\S+)$", page, re.MULTILINE)[1])  # type: ignore[index]
+        return float(re.search(rf"^{name} (\S+)$", page, re.MULTILINE)[1])
 
     def ctl(self, *words: str) -> str:
         """Run an etcdctl command against all running members; return its output."""

@@ -6,7 +6,7 @@ import http.client
 import json
 from typing import Any, NamedTuple
 
-import grpc  # type: ignore[import-untyped]
+import grpc
 from google.protobuf import json_format
 
 from kvstore.kvd._generated import etcd_pb2 as pb

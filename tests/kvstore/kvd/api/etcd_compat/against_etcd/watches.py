@@ -9,7 +9,7 @@ from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from typing import Any
 
-import grpc  # type: ignore[import-untyped]
+import grpc
 
 from kvstore.kvd._generated import etcd_pb2 as pb
 from tests.kvstore.kvd.api.etcd_compat.against_etcd.answers import describe, normalize

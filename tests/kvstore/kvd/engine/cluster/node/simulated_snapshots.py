@@ -238,7 +238,7 @@ class SimulatedNode(Process):
         else:
             callback(None)
 
-    def step(self, message: raft.install_snapshot) -> None:  # type: ignore[override]  # that of `Replica`
+    def step(self, message: raft.install_snapshot) -> None:
         self.deliver(message)
 
     def report_snapshot(self, node: int, *, failed: bool) -> None:

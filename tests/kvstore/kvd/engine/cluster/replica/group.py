@@ -176,7 +176,7 @@ class Group(World):
         self.events.now = 5 * SECOND
         self.sent: list[Message] = []
         self._send = self.network.send
-        self.network.send = self.send  # type: ignore[method-assign]  # to record the messages
+        self.network.send = self.send  # to record the messages
         initial_members = [
             raft.member_info(node, f"host{node}:9000", bytes(raft.DIRECTORY_ID_SIZE))
             for node in range(1, self._size + 1)
