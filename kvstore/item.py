@@ -56,6 +56,16 @@ def bytes_of(data: str | Base64) -> bytes:
     return data.encode() if isinstance(data, str) else data.base64
 
 
+def as_json(data: bytes) -> str | dict[str, str]:
+    """Convert bytes to a JSON value: a string if valid UTF-8, else `{"base64": …}`."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        from base64 import b64encode
+
+        return {"base64": b64encode(data).decode()}
+
+
 def prefix_end(prefix: bytes) -> bytes | None:
     """Return the lowest key after all keys with this prefix, or None if there is none."""
     stem = prefix.rstrip(b"\xff")

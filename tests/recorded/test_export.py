@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from _sunrpc_stdlib.text_files import open_text
+from kvstore.item import as_json
 from kvstore.kvctl.base.data_files import read_file
-from kvstore.kvd.service.json_fields import as_json
 from tests.recorded.cluster import POLICY, load_history
 from tests.recorded.versions import for_each_version
 

@@ -22,10 +22,9 @@ import msgspec
 
 from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM, decode_text, open_text
 from kvstore import lock_keys
-from kvstore.item import Base64, bytes_of
+from kvstore.item import Base64, as_json, bytes_of
 from kvstore.kvctl.base.output import format_key_count, item_as_json, print_message
 from kvstore.kvd.repair.saved_snapshot import MAGIC, SavedState
-from kvstore.kvd.service.json_fields import as_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -10,8 +10,8 @@ import msgspec
 
 from _sunrpc_stdlib.cmdline import cell, progress, table
 from kvstore.errors import InvalidRequestError
+from kvstore.item import as_json
 from kvstore.kvctl import escape
-from kvstore.kvd.service.json_fields import as_json
 
 if TYPE_CHECKING:
     import argparse

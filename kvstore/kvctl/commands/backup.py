@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from _sunrpc_stdlib.cmdline import add_option, cell, digits_in, output_path, progress
 from kvstore.errors import InvalidRequestError, KvError
+from kvstore.item import as_json
 from kvstore.kvctl.base.arguments import add_yes_option
 from kvstore.kvctl.base.connections import open_admin
 from kvstore.kvctl.base.data_files import KeyFilter, json_lines
@@ -45,7 +46,6 @@ from kvstore.kvd.repair.saved_snapshot import (
     load,
     save,
 )
-from kvstore.kvd.service.json_fields import as_json
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence

@@ -20,6 +20,7 @@ from kvstore.errors import (
     NoQuorumError,
     PermissionDeniedError,
 )
+from kvstore.item import as_json
 from kvstore.kvctl.base.arguments import (
     OUTPUT_FORMATS,
     add_consistency_option,
@@ -38,7 +39,6 @@ from kvstore.kvctl.base.exit_codes import convert_os_errors, interruptible
 from kvstore.kvctl.base.origin import read_cluster_policy
 from kvstore.kvctl.base.output import format_key_count, print_message, write, write_line
 from kvstore.kvd.repair.saved_snapshot import check_replaceable, is_stdout, replace_file
-from kvstore.kvd.service.json_fields import as_json
 
 if TYPE_CHECKING:
     import argparse

@@ -19,6 +19,7 @@ from kvstore.errors import (
     LeaseNotFoundError,
     SizeLimitError,
 )
+from kvstore.item import as_json
 from kvstore.kvctl import DEFAULT_SERVER, format_change_result
 from kvstore.kvctl.base.arguments import (
     add_consistency_option,
@@ -48,7 +49,6 @@ from kvstore.kvctl.base.output import (
     write_json_list,
     write_table,
 )
-from kvstore.kvd.service.json_fields import as_json
 
 if TYPE_CHECKING:
     import argparse

@@ -16,6 +16,7 @@ from kvstore.errors import (
     LockTimeout,
     PermissionDeniedError,
 )
+from kvstore.item import as_json
 from kvstore.kvctl.base.arguments import lease_id
 from kvstore.kvctl.base.connections import open_store, open_store_as_operator
 from kvstore.kvctl.base.exit_codes import ExitCode, interruptible, print_failure
@@ -30,7 +31,6 @@ from kvstore.kvctl.base.output import (
     write_json,
     write_table,
 )
-from kvstore.kvd.service.json_fields import as_json
 
 if TYPE_CHECKING:
     import argparse

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from _sunrpc_stdlib.cmdline import add_option, cell, count
 from kvstore.errors import CompactedError
+from kvstore.item import as_json
 from kvstore.kvctl.base.arguments import (
     add_consistency_option,
     add_previous_option,
@@ -27,7 +28,6 @@ from kvstore.kvctl.base.output import (
     write,
     write_line,
 )
-from kvstore.kvd.service.json_fields import as_json
 
 if TYPE_CHECKING:
     import argparse

@@ -16,15 +16,14 @@ committed entries are applied.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
 from kvstore.hotcache.layout import cache_key_prefix
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
     from kvstore._generated import kv
-    from kvstore.hotcache.interfaces import KeySource, Touched
     from kvstore.kvd.cache_writer.writer import SegmentWriter
 
 ALIVE_NS: Final = 2_000_000_000
@@ -55,6 +54,37 @@ _MAX_PREFIXES: Final = 1024
 _REVISION: Final = 0
 _APPLIED_INDEX: Final = 2
 """Positions in `KeyPublisher._state`."""
+
+Touched: TypeAlias = "tuple[int, bytes, Iterable[bytes] | None]"
+"""The index of an entry, its namespace, and the keys that it may change, or None if unknown."""
+
+
+class KeySource(Protocol):
+    """The state machine whose keys are published."""
+
+    @property
+    def revision(self) -> int:
+        """The newest revision."""
+
+    @property
+    def compacted_revision(self) -> int:
+        """The oldest readable revision."""
+
+    @property
+    def applied_index(self) -> int:
+        """The index of the last applied entry."""
+
+    def get(self, namespace: bytes, key: bytes, revision: int) -> kv.kv_item | None:
+        """Return the item of a key at a revision (0 for the newest), or None if there is none."""
+
+    def changed_since(
+        self, revision: int, max_changes: int
+    ) -> Sequence[tuple[bytes, bytes]] | None:
+        """Return namespace and key of everything that changed after `revision`.
+
+        Return None if that is no longer known, or if there are more than about `max_changes`
+        changes.
+        """
 
 
 class CacheStats(NamedTuple):

@@ -22,6 +22,7 @@ from kvstore.client.connect import connect, parse_store_arguments
 from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.cluster_key import ClusterKeyError, default_key_file, read_key
 from kvstore.errors import KvError
+from kvstore.kvd.config import DEFAULT_PORT
 from kvstore.kvd.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.kvd.local_cluster.directory import create_certificates, select_nodes
 from kvstore.kvd.local_cluster.errors import ClusterError, ClusterMismatchError
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
 Report: TypeAlias = "Callable[[str], None]"
 """A function that shows a message to the user."""
 
-FIRST_PORT: Final = 9001
+
 MAX_NODES: Final = 9
 
 _STATUS_PORT_OFFSET: Final = 100
@@ -135,11 +136,11 @@ def start(
             sockets = stack.enter_context(
                 listen(range(port, port + count))
                 if port
-                else listen_on_free_ports(FIRST_PORT if port is None else 0, count)
+                else listen_on_free_ports(DEFAULT_PORT if port is None else 0, count)
             )
-            if port is None and FIRST_PORT not in sockets:
-                ports = f"one of the ports {FIRST_PORT} to {FIRST_PORT + count - 1}"
-                taken = ports if count > 1 else f"port {FIRST_PORT}"
+            if port is None and DEFAULT_PORT not in sockets:
+                ports = f"one of the ports {DEFAULT_PORT} to {DEFAULT_PORT + count - 1}"
+                taken = ports if count > 1 else f"port {DEFAULT_PORT}"
                 report(f"{taken} is in use, so the cluster gets free ports; to choose, use --port")
             if options.tls:
                 create_certificates(directory.certificates)

@@ -13,16 +13,6 @@ ROLES: Final = ("follower", "candidate", "leader", "learner")
 """Role names, indexed by their numbers in kv.x."""
 
 
-def as_json(data: bytes) -> str | dict[str, str]:
-    """Convert bytes to a JSON value: a string if valid UTF-8, else `{"base64": …}`."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        from base64 import b64encode
-
-        return {"base64": b64encode(data).decode()}
-
-
 def write_rate_fields(rates: admin_changes_ok, convert: Callable[[bytes], Any]) -> dict[str, Any]:
     """Return a node's write rates, with `convert` applied to namespaces and prefixes."""
     from msgspec import structs

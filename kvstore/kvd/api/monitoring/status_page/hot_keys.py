@@ -23,7 +23,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.hotcache.inspector import ROUND_SECONDS, hottest
 from kvstore.hotcache.segments import open_inspector, unsupported_reason
-from kvstore.kvd.service.json_fields import as_json, write_rate_fields
+from kvstore.item import as_json
+from kvstore.kvd.service.json_fields import write_rate_fields
 from kvstore.kvd.service.policy import is_own_uid
 from rpcgen_py import Identity
 from rpcgen_py.lowlevel import is_this_host

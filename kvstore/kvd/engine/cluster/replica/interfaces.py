@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from kvstore._generated import kv
-    from kvstore.hotcache.interfaces import Touched
     from kvstore.kvd._generated import command as commands
     from kvstore.kvd._generated import raft
+    from kvstore.kvd.cache_writer.key_publisher import Touched
     from kvstore.kvd.engine.errors import NodeError
     from kvstore.kvd.mvcc.state_machine import StateMachine
     from kvstore.kvd.raft.messages import Message

@@ -57,7 +57,7 @@ from rpcgen_py.errors import XdrError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from kvstore.hotcache.interfaces import Touched
+    from kvstore.kvd.cache_writer.key_publisher import Touched
     from kvstore.kvd.engine.cluster.replica.cluster_view import ClusterView
     from kvstore.kvd.engine.cluster.replica.context import ReplicaContext
     from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces
