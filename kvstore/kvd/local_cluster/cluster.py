@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 Report: TypeAlias = "Callable[[str], None]"
 """A function that shows a message to the user."""
 
-
 MAX_NODES: Final = 9
 
 _STATUS_PORT_OFFSET: Final = 100

@@ -69,7 +69,7 @@ def save(path: Path, pieces: Iterable[bytes], warn: Callable[[str], None]) -> in
 
 def _read_saved_state(file: BinaryIO) -> SavedState:
     """Return the cluster and the revision of a snapshot, or no ids if it cannot be read."""
-    from kvstore._generated import snapshot  # slow to load, and exports do not need it
+    from kvstore.kvd._generated import snapshot  # slow to load, and exports do not need it
 
     head = file.read(_PIECE_SIZE)
     with suppress(XdrError, struct.error, KeyError, OSError, ValueError, RecursionError):
