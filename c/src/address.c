@@ -1,10 +1,9 @@
-/* The address of a node, and the order in which to try the several IP addresses of one name. */
+#include "address.h"
 
 #include <arpa/inet.h>
 #include <netdb.h>
 #include <stdio.h>
-
-#include "connection.h"
+#include <sys/param.h>
 
 bool address_parse(struct address *address, const char *text, size_t size)
 {

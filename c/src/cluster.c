@@ -36,9 +36,9 @@ int cluster_call(kv_store *store, struct connection *connection, const struct rp
                  kv_request_header *header, void **reply)
 {
     struct cluster *cluster = &store->cluster;
-    const struct limits *limits = &connection->limits;
     /* The node gives up a little earlier than we do, because its error says more than a timeout. */
-    int64_t wait = limits->poll_end ? limits->poll_end - now() : 0, silence = limits->silence_timeout;
+    int64_t wait = connection->poll_end ? connection->poll_end - now() : 0;
+    int64_t silence = connection->socket.limits.silence_timeout;
     header->deadline_ms = (MAX(wait, 0) + silence - MIN(silence / 20, SECOND / 10)) / MILLISECOND + 1;
     header->cluster_id = cluster->id;
     header->name_space.name_space_val = store->name_space;
@@ -130,7 +130,7 @@ int cluster_refresh(kv_store *store)
         const struct address *spare = store->spare_connection->address;
         if (spare != NULL && spare >= &cluster->nodes[cluster->configured_count] &&
             spare != store->connection->address)
-            socket_close(store->spare_connection); /* another member may get its entry */
+            connection_close(store->spare_connection); /* another member may get its entry */
         update_members(cluster, status);
         cluster->is_confirmed |= cluster->id != 0 && now() > cluster->adoption_time + STEP_DOWN_TIME;
     }

@@ -4,7 +4,9 @@
  * reason to print that it could not.
  */
 
-#include "connection.h"
+#include "codec.h"
+
+#include <sys/param.h>
 
 struct block {
     char *rest;

@@ -1,6 +1,6 @@
 /* The names of the codes in kv_store.h and kv.x. */
 
-#include "connection.h"
+#include "codes.h"
 
 #define DESCRIBE(code, meaning) case code: return #code ": " meaning
 

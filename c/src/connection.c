@@ -4,7 +4,6 @@
 
 #include <errno.h>
 #include <poll.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <sys/un.h>
 #include <unistd.h>
@@ -20,22 +19,51 @@ static const char HTTP_ADVICE[] = "a node has two ports, and its HTTP port is on
                                   "and browsers; name its RPC port (kvd --port), by default";
 static const struct rpc_call NULL_CALL = {KV_PROGRAM, KV_V1, 0, CODEC(xdr_void), CODEC(xdr_void), 0, 0};
 
-bool connection_fail(struct connection *connection, int code, const char *format, ...)
-{
-    if (connection->code == KV_OK) {
-        va_list arguments;
-        va_start(arguments, format);
-        vsnprintf(connection->problem, sizeof connection->problem, format, arguments);
-        va_end(arguments);
-        connection->code = code;
-    }
-    return false;
-}
-
 static bool fail_with(struct connection *connection, int code)
 {
-    return connection_fail(connection, code, code == KV_NO_MEMORY ? "out of memory; free some, and retry"
-                           : "the reply is malformed; check that this is the RPC port of a node");
+    return fail(&connection->failure, code, code == KV_NO_MEMORY ? "out of memory; free some, and retry"
+                : "the reply is malformed; check that this is the RPC port of a node");
+}
+
+/* ------------------------------------------------------------------------------- bytes */
+
+static int transfer(struct connection *connection, short direction, void *bytes, size_t size)
+{
+    if (connection->tls.ssl != NULL)
+        return tls_transfer(&connection->tls, direction, bytes, size);
+    return socket_transfer(&connection->socket, direction, bytes, size, &connection->failure);
+}
+
+static bool read_bytes(struct connection *connection, void *bytes, size_t size)
+{
+    for (size_t done = 0; done < size;) {
+        char *target = (char *) bytes + done;
+        int count = MIN(connection->input_end - connection->input_start, size - done);
+        if (count > 0) {
+            memcpy(target, connection->input + connection->input_start, count);
+            connection->input_start += count;
+        } else if (size - done >= sizeof connection->input) {
+            count = transfer(connection, POLLIN, target, size - done);
+        } else {
+            int filled = transfer(connection, POLLIN, connection->input, sizeof connection->input);
+            connection->input_start = 0;
+            connection->input_end = MAX(filled, 0);
+            count = MIN(filled, 0);
+        }
+        if (count < 0)
+            return false;
+        done += count;
+    }
+    return true;
+}
+
+static bool send_record(struct connection *connection, void *bytes, size_t size)
+{
+    socket_begin_call(&connection->socket, size);
+    for (int sent = 0, count; (size_t) sent < size; sent += count)
+        if ((count = transfer(connection, POLLOUT, (char *) bytes + sent, size - sent)) < 0)
+            return false;
+    return true;
 }
 
 /* ------------------------------------------------------------------------------- messages */
@@ -54,9 +82,8 @@ static bool send_call(struct connection *connection, uint32_t xid, const struct 
     xdrmem_create(&stream, (char *) (record + 1), capacity, XDR_ENCODE);
     bool is_encoded = xdr_callmsg(&stream, &message) && call->encode(&stream, arguments);
     record[0] = htonl(LAST_FRAGMENT | xdr_getpos(&stream));
-    connection->stall_time = MIN(now() + connection->limits.silence_timeout, connection->limits.deadline);
-    bool is_sent = is_encoded ? socket_write(connection, record, 4 + xdr_getpos(&stream))
-                              : connection_fail(connection, KV_INVALID, "cannot encode the arguments");
+    bool is_sent = is_encoded ? send_record(connection, record, 4 + xdr_getpos(&stream))
+                              : fail(&connection->failure, KV_INVALID, "cannot encode the arguments");
     free(record);
     return is_sent;
 }
@@ -66,12 +93,12 @@ static bool receive_record(struct connection *connection, char **record, size_t 
 {
     *size = 0;
     for (uint32_t mark = 0, count = 0; !(mark & LAST_FRAGMENT); count++) {
-        if (!socket_read(connection, &mark, 4))
+        if (!read_bytes(connection, &mark, 4))
             return false;
         if (memcmp(&mark, "HTTP", 4) == 0 && count == 0) {
             connection->may_have_executed = false;
-            return connection_fail(connection, KV_BAD_REPLY, "HTTP instead of RPC messages; %s %s:9001",
-                                   HTTP_ADVICE, connection->address->host);
+            return fail(&connection->failure, KV_BAD_REPLY, "HTTP instead of RPC messages; %s %s:9001",
+                        HTTP_ADVICE, connection->address->host);
         }
         mark = ntohl(mark);
         size_t length = mark & ~LAST_FRAGMENT;
@@ -81,7 +108,7 @@ static bool receive_record(struct connection *connection, char **record, size_t 
         if (longer == NULL)
             return fail_with(connection, KV_NO_MEMORY);
         *record = longer;
-        if (!socket_read(connection, longer + *size, length))
+        if (!read_bytes(connection, longer + *size, length))
             return false;
         *size += length;
     }
@@ -91,21 +118,21 @@ static bool receive_record(struct connection *connection, char **record, size_t 
 /* A node that holds a long poll is as silent as one that hangs, so call procedure 0 now and then. */
 static void schedule_probe(struct connection *connection)
 {
-    const struct limits *limits = &connection->limits;
-    int64_t time = now(), overdue = limits->poll_end + limits->silence_timeout / 4;
-    connection->probe_time = time < limits->poll_end ? MIN(time + PROBE_INTERVAL, overdue) : 0;
+    int64_t time = now(), overdue = connection->poll_end + connection->socket.limits.silence_timeout / 4;
+    connection->probe_time = time < connection->poll_end ? MIN(time + PROBE_INTERVAL, overdue) : 0;
 }
 
 /* Wait for the next record of a long poll. The timers outlast a suspension, so signals hide no hung node. */
 static bool await_record(struct connection *connection)
 {
-    while (connection->input_start == connection->input_end && !tls_has_input(connection)) {
+    const struct socket *sock = &connection->socket;
+    while (connection->input_start == connection->input_end && !tls_has_input(&connection->tls)) {
         bool may_probe = connection->probe_count == 0 && connection->probe_time != 0;
-        int64_t wait_end = may_probe ? connection->probe_time : connection->stall_time;
-        int error = wait_in_call(connection->limits.interruption, connection->fd, POLLIN, wait_end, true);
+        int64_t wait_end = may_probe ? connection->probe_time : sock->stall_time;
+        int error = wait_in_call(sock->limits.interruption, sock->fd, POLLIN, wait_end, true);
         if (error == EINTR) {
-            connection->suspended_poll_end = connection->limits.poll_end;
-            return connection_fail(connection, INTERRUPTED, "interrupted");
+            connection->suspended_poll_end = connection->poll_end;
+            return fail(&connection->failure, INTERRUPTED, "interrupted");
         }
         if (error != ETIMEDOUT || !may_probe)
             break; /* reading reports an error */
@@ -118,7 +145,7 @@ static bool await_record(struct connection *connection)
 
 static bool receive_reply(struct connection *connection, char **record, size_t *size)
 {
-    bool is_long_poll = connection->limits.poll_end != 0;
+    bool is_long_poll = connection->poll_end != 0;
     if (is_long_poll && connection->suspended_poll_end == 0)
         schedule_probe(connection);
     connection->suspended_poll_end = 0;
@@ -148,18 +175,18 @@ static bool parse_reply(struct connection *connection, const struct rpc_call *ca
         return code == KV_OK || fail_with(connection, code);
     }
     if (status < SUCCESS || status > GARBAGE_ARGS)
-        return connection_fail(connection, KV_FAILED, "the node had an internal error; see its log");
+        return fail(&connection->failure, KV_FAILED, "the node had an internal error; see its log");
     connection->may_have_executed = false;
     if (call == &NULL_CALL && connection->credential.oa_flavor == FLAVOR_TLS)
         return true; /* the verifier tells whether it offers TLS */
     if (!is_accepted && message.rjcted_rply.rj_stat == AUTH_ERROR)
-        return connection_fail(connection, KV_DENIED, message.rjcted_rply.rj_why == AUTH_TOOWEAK
-                               ? "the node accepts only TLS; set the option tls_ca, or pass NULL as the "
-                                 "servers to use kvctl's variables"
-                               : "the node has rejected our AUTH_SYS credential; see its log");
+        return fail(&connection->failure, KV_DENIED, message.rjcted_rply.rj_why == AUTH_TOOWEAK
+                    ? "the node accepts only TLS; set the option tls_ca, or pass NULL as the "
+                      "servers to use kvctl's variables"
+                    : "the node has rejected our AUTH_SYS credential; see its log");
     if (status == PROC_UNAVAIL || status == GARBAGE_ARGS)
-        return connection_fail(connection, KV_UNSUPPORTED, "the node does not know this call; upgrade it");
-    return connection_fail(connection, KV_BAD_REPLY, "not a node of the store; check the port");
+        return fail(&connection->failure, KV_UNSUPPORTED, "the node does not know this call; upgrade it");
+    return fail(&connection->failure, KV_BAD_REPLY, "not a node of the store; check the port");
 }
 
 /* Send a call, and decode its reply. Without `reply`, discard that. */
@@ -187,16 +214,16 @@ static int look_up_port(struct connection *connection, struct sockaddr_in6 *peer
 {
     static const struct rpc_call call = {RPCBPROG, RPCBVERS, RPCBPROC_GETADDR, CODEC(xdr_rpcb),
                                          CODEC(decode_name), 0, KV_NAME_MAX + 1};
-    struct connection rpcbind = {.address = connection->address,
-                                 .limits = {.silence_timeout = deadline - now(), .deadline = deadline,
-                                            .interruption = connection->limits.interruption}};
+    struct limits limits = {.silence_timeout = deadline - now(), .deadline = deadline,
+                            .interruption = connection->socket.limits.interruption};
+    struct connection rpcbind = {.address = connection->address, .socket.limits = limits};
     RPCB query = {KV_PROGRAM, KV_V1, (char *) (peer->sin6_family == AF_INET6 ? "tcp6" : "tcp"),
                   (char *) "", (char *) ""};
     void *text = NULL;
-    int error = socket_open(&rpcbind, peer, sizeof *peer, deadline);
+    int error = socket_open(&rpcbind.socket, peer, sizeof *peer, deadline);
     if (error == 0 && !exchange(&rpcbind, &call, &query, &text))
-        error = rpcbind.code == KV_NO_MEMORY ? ENOMEM : now() >= deadline ? ETIMEDOUT : EPROTO;
-    socket_close(&rpcbind);
+        error = rpcbind.failure.code == KV_NO_MEMORY ? ENOMEM : now() >= deadline ? ETIMEDOUT : EPROTO;
+    socket_close(&rpcbind.socket);
     if (error != 0)
         return error;
     /* A universal address ends with the two bytes of the port, as in 127.0.0.1.35.41. */
@@ -213,32 +240,32 @@ static bool connect_to_host(struct connection *connection, struct address *addre
     int64_t start = now();
     ssize_t count = address_resolve(address, peers);
     if (count == 0)
-        return connection_fail(connection, KV_UNAVAILABLE, "unknown host; check the name, and DNS");
+        return fail(&connection->failure, KV_UNAVAILABLE, "unknown host; check the name, and DNS");
     /* A lookup takes 5 s if the first name server is down, which would leave no time for the node. */
     connection->lookup_time = now() - start;
-    connection->limits.deadline += connection->lookup_time;
-    int64_t end = now() + connection->limits.connect_timeout;
+    connection->socket.limits.deadline += connection->lookup_time;
+    int64_t end = now() + connection->connect_timeout;
     int error = count < 0 ? ENOMEM : -1;
     for (ssize_t i = 0; i < count && error != 0 && error != ENOMEM && error != EINTR; i++) {
         int64_t deadline = i + 1 < count ? (now() + end) / 2 : end;
         address->peer = peers[i];
         error = address->port[0] ? 0 : look_up_port(connection, &peers[i], deadline);
-        error = error ? error : socket_open(connection, &peers[i], sizeof *peers, deadline);
+        error = error ? error : socket_open(&connection->socket, &peers[i], sizeof *peers, deadline);
     }
     if (error == 0 || error == ENOMEM)
         return error == 0 || fail_with(connection, KV_NO_MEMORY);
-    return connection_fail(connection, KV_UNAVAILABLE, "cannot connect%s: %s; check that kvd runs there",
-                           address->port[0] ? "" : " through rpcbind (try HOST:PORT)",
-                           error == ENOENT ? "no node is registered" : strerror(error));
+    return fail(&connection->failure, KV_UNAVAILABLE, "cannot connect%s: %s; check that kvd runs there",
+                address->port[0] ? "" : " through rpcbind (try HOST:PORT)",
+                error == ENOENT ? "no node is registered" : strerror(error));
 }
 
 static bool connect_to_path(struct connection *connection, const char *path)
 {
     struct sockaddr_un peer = {.sun_family = AF_UNIX};
     memcpy(peer.sun_path, path, sizeof peer.sun_path);
-    int error = socket_open(connection, &peer, sizeof peer, 0);
-    return error == 0 || connection_fail(
-        connection, KV_UNAVAILABLE, "cannot connect: %s; check %s", strerror(error), error == EACCES
+    int error = socket_open(&connection->socket, &peer, sizeof peer, 0);
+    return error == 0 || fail(
+        &connection->failure, KV_UNAVAILABLE, "cannot connect: %s; check %s", strerror(error), error == EACCES
         ? "kvd's --socket-mode, and the permissions of the socket's directory" : "that kvd runs there");
 }
 
@@ -249,11 +276,12 @@ static bool start_tls(struct connection *connection)
     if (!exchange(connection, &NULL_CALL, NULL, NULL))
         return false;
     if (strcmp(connection->verifier_body, "STARTTLS") != 0)
-        return connection_fail(connection, TLS_FAILED, "the node offers no TLS; start kvd with --tls-cert");
+        return fail(&connection->failure, TLS_FAILED, "the node offers no TLS; start kvd with --tls-cert");
     if (connection->input_start < connection->input_end) /* or plain text would pass as encrypted */
         return fail_with(connection, KV_BAD_REPLY);
     connection->credential.oa_flavor = AUTH_NONE;
-    return tls_start(connection, connection->address->host) &&
+    return tls_start(&connection->tls, &connection->security->tls, connection->address->host,
+                     &connection->socket, &connection->failure) &&
            exchange(connection, &NULL_CALL, NULL, NULL);
 }
 
@@ -293,11 +321,20 @@ static bool log_in(struct connection *connection)
     if (exchange(connection, &call, connection->security, &block)) {
         const kv_compact_result *result = &((any_reply *) block)->result;
         if (result->code != KV_OK) /* any other code would pass for the answer to the caller's call */
-            connection_fail(connection, result->code == KV_DENIED ? KV_DENIED : KV_UNAVAILABLE, "%s",
-                            result->kv_compact_result_u.error.message);
+            fail(&connection->failure, result->code == KV_DENIED ? KV_DENIED : KV_UNAVAILABLE, "%s",
+                 result->kv_compact_result_u.error.message);
     }
     free(block);
-    return connection->code == KV_OK;
+    return connection->failure.code == KV_OK;
+}
+
+void connection_close(struct connection *connection)
+{
+    tls_end(&connection->tls);
+    socket_close(&connection->socket);
+    connection->address = NULL;
+    connection->suspended_poll_end = 0;
+    connection->input_start = connection->input_end = connection->probe_count = 0;
 }
 
 static int close_after_failure(struct connection *connection)
@@ -305,32 +342,33 @@ static int close_after_failure(struct connection *connection)
     /* etcd, and an HTTP port with TLS, don't reply, so only the usual numbers reveal the mistake. */
     const struct address *address = connection->address;
     int port = atoi(address->port);
-    size_t size = strlen(connection->problem);
-    if (connection->code == KV_UNAVAILABLE && (port == 2379 || port / 10 == 910))
-        snprintf(connection->problem + size, TEXT_BYTES - size, "; %s %s:9001", HTTP_ADVICE, address->host);
-    socket_close(connection);
-    return connection->code;
+    struct failure *failure = &connection->failure;
+    size_t size = strlen(failure->text);
+    if (failure->code == KV_UNAVAILABLE && (port == 2379 || port / 10 == 910))
+        snprintf(failure->text + size, TEXT_BYTES - size, "; %s %s:9001", HTTP_ADVICE, address->host);
+    connection_close(connection);
+    return failure->code;
 }
 
 int connection_open(struct connection *connection, struct address *address)
 {
-    connection->code = KV_OK;
+    connection->failure.code = KV_OK;
     if (connection->suspended_poll_end != 0)
         return KV_OK;
     connection->may_have_executed = false;
     /* Parent and child would read each other's replies. And an idle socket becomes readable when the
        node closes it: noticing that before we send leaves no doubt about the call's outcome. */
-    if (connection->address == address && connection->process == process_identity() &&
+    if (connection->address == address && connection->socket.process == process_identity() &&
         connection->input_start == connection->input_end &&
-        wait_in_call(NULL, connection->fd, POLLIN, 0, false) == ETIMEDOUT)
+        wait_in_call(NULL, connection->socket.fd, POLLIN, 0, false) == ETIMEDOUT)
         return KV_OK;
-    socket_close(connection);
+    connection_close(connection);
     connection->address = address;
     const struct security *security = connection->security;
     bool is_path = address->host[0] == '/';
     bool is_open = (is_path ? connect_to_path(connection, address->host)
                             : connect_to_host(connection, address)) &&
-                   (is_path || security->context == NULL || start_tls(connection)) &&
+                   (is_path || security->tls.context == NULL || start_tls(connection)) &&
                    set_credential(connection) && (security->user[0] == '\0' || log_in(connection));
     connection->may_have_executed = false;
     return is_open ? KV_OK : close_after_failure(connection);

@@ -82,14 +82,14 @@ static const char *switch_segment(kv_store *store, const kv_status_reply *reply)
 static bool ask_for_segment(kv_store *store, struct address *node, struct lookup *lookup)
 {
     int64_t timeout = MIN(store->timeout / 10, SECOND / 2);
-    struct connection connection = {.security = &store->security,
-                                    .limits = {timeout, timeout, now() + timeout, 0, NULL}};
+    struct connection connection = {.security = &store->security, .connect_timeout = timeout,
+                                    .socket.limits = {timeout, now() + timeout, NULL}};
     kv_status_reply *reply = NULL;
     bool has_reply = connection_open(&connection, node) == KV_OK &&
                      cluster_ask_status(store, &connection, &reply) == KV_OK;
-    socket_close(&connection);
+    connection_close(&connection);
     store->deadline += connection.lookup_time;
-    const char *problem = has_reply ? switch_segment(store, reply) : connection.problem;
+    const char *problem = has_reply ? switch_segment(store, reply) : connection.failure.text;
     lookup->is_remote = problem == SEGMENT_NOT_HERE;
     snprintf(lookup->problem, TEXT_BYTES, "%s: %.1200s", node->text,
              problem ? problem : "it is not updating its segment");

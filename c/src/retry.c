@@ -78,7 +78,8 @@ static bool has_request(const kv_store *store, const struct request *request)
 static void set_limits(kv_store *store, struct request *request, const struct plan *plan)
 {
     const struct cluster *cluster = &store->cluster;
-    struct limits *limits = &store->connection->limits;
+    struct connection *connection = store->connection;
+    struct limits *limits = &connection->socket.limits;
     int64_t time = now(), remaining = store->deadline - MAX(time, request->poll_end);
     int64_t share = MIN(remaining / 2, plan->round_time);
     const struct address *first = cluster->nodes; /* until it is looked up, it may stand for several */
@@ -89,10 +90,10 @@ static void set_limits(kv_store *store, struct request *request, const struct pl
     if (request->is_write && request->arguments.header.session == 0) /* it will get no other */
         share = remaining;
     limits->silence_timeout = MIN(MAX(share, SHORTEST_ATTEMPT), LONGEST_ROUND);
-    limits->connect_timeout = MIN(limits->silence_timeout, has_others ? plan->round_time / 3 : INT64_MAX);
     limits->deadline = store->deadline;
-    limits->poll_end = 0;
     limits->interruption = interruption_of(store, request);
+    connection->connect_timeout = MIN(limits->silence_timeout, has_others ? plan->round_time / 3 : INT64_MAX);
+    connection->poll_end = 0;
 }
 
 static int send_request(kv_store *store, struct request *request)
@@ -100,14 +101,14 @@ static int send_request(kv_store *store, struct request *request)
     struct connection *connection = store->connection;
     int code = connection_open(connection, &store->cluster.nodes[store->cluster.current]);
     if (connection->suspended_poll_end != 0) {
-        connection->limits.poll_end = connection->suspended_poll_end;
+        connection->poll_end = connection->suspended_poll_end;
     } else if (code != KV_OK || (code = cluster_refresh(store)) != KV_OK) {
         connection->may_have_executed = false;
         return code;
     } else if (request->poll_end != 0) {
         int64_t wait = request->poll_end - now();
         request->arguments.watch.wait_ms = MAX(wait, 0) / MILLISECOND + 1;
-        connection->limits.poll_end = request->poll_end;
+        connection->poll_end = request->poll_end;
     }
     return cluster_call(store, connection, &PROCEDURES[request->procedure], &request->arguments.header,
                         &request->reply);
@@ -130,7 +131,7 @@ static int attempt(kv_store *store, struct request *request)
             code != TLS_FAILED)
             code = KV_UNAVAILABLE;
         if (code != KV_UNAVAILABLE || !request->has_node_error)
-            store_fail(store, code, "%s: %s", node, connection->problem);
+            store_fail(store, code, "%s: %s", node, connection->failure.text);
         request->has_node_error |= code != KV_UNAVAILABLE;
         return code;
     }
@@ -236,7 +237,7 @@ static int follow_plan(kv_store *store, struct request *request, struct plan *pl
         /* All writes go to the leader, so another node cannot help if that is busy. */
         bool must_stay = code == KV_BUSY && request->is_write;
         if (!must_stay) {
-            socket_close(store->connection);
+            connection_close(store->connection);
             cluster->nodes[node].has_peer_failed = true;
             cluster->refresh_pause = MIN(cluster->refresh_pause, SECOND); /* a host may be gone for good */
         }

@@ -155,8 +155,8 @@ static int copy_texts(kv_store *store, const kv_store_options *options)
 #define TEXT(option, field) {#option, options->option, store->field, sizeof store->field}
     const struct { const char *name, *text; char *copy; size_t room; } texts[] = {
         TEXT(name_space, name_space), TEXT(user, security.user), TEXT(password, security.password),
-        TEXT(tls_ca, security.ca), TEXT(tls_cert, security.cert), TEXT(tls_key, security.key),
-        TEXT(tls_server_name, security.server_name)};
+        TEXT(tls_ca, security.tls.ca), TEXT(tls_cert, security.tls.cert), TEXT(tls_key, security.tls.key),
+        TEXT(tls_server_name, security.tls.server_name)};
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         if (texts[i].text != NULL && strlen(texts[i].text) >= texts[i].room)
             return store_fail(store, KV_INVALID, "the option %s is too long; use at most %zu bytes",
@@ -193,7 +193,7 @@ static int configure(kv_store *store, const char *servers, const kv_store_option
     int code = uses_variables ? read_variables(store, &options, user) : KV_OK;
     if (code || (code = add_servers(store, servers)) || (code = copy_texts(store, &options)) ||
         (code = check_account(store, &options)) ||
-        (wants_tls(&options) && (code = tls_load(&store->security, store->error))))
+        (wants_tls(&options) && (code = tls_load(&store->security.tls, store->error))))
         return code;
     store->timeout = from_ms(options.timeout_ms ? options.timeout_ms : 5000);
     store->max_age_ms = MIN(options.max_age_ms, UINT32_MAX);
@@ -222,11 +222,11 @@ void kv_store_close(kv_store *store)
 {
     if (store == NULL)
         return;
-    socket_close(&store->connections[0]);
-    socket_close(&store->connections[1]);
+    connection_close(&store->connections[0]);
+    connection_close(&store->connections[1]);
     interruption_close(&store->interruption);
     free(store->suspension.arguments);
-    tls_unload(&store->security);
+    tls_unload(&store->security.tls);
     hot_keys_close(store->hot_keys);
     explicit_bzero(store->security.password, strlen(store->security.password));
     free(store);

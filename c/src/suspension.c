@@ -58,7 +58,7 @@ static bool has_old_reply(const kv_store *store)
 {
     const struct connection *spare = store->spare_connection;
     return spare->suspended_poll_end != 0 && now() > store->suspension.time + LONGEST_GAP &&
-           wait_in_call(NULL, spare->fd, POLLIN, 0, false) == 0;
+           wait_in_call(NULL, spare->socket.fd, POLLIN, 0, false) == 0;
 }
 
 bool resume_watch(kv_store *store, const kv_watch_args *arguments, int64_t poll_end, struct plan *plan)
@@ -78,7 +78,7 @@ bool resume_watch(kv_store *store, const kv_watch_args *arguments, int64_t poll_
         store->cluster.current = spare->address - store->cluster.nodes;
         swap_connections(store);
     } else if (spare->suspended_poll_end != 0) {
-        socket_close(spare); /* which ends the poll at the node */
+        connection_close(spare); /* which ends the poll at the node */
         suspension->catch_up_until = now() + CATCH_UP_PERIOD;
     }
     return can_resume;
