@@ -1,9 +1,8 @@
-/* The checksums of a segment. They are here because the library must build without OpenSSL and zlib. */
+#include "checksums.h"
 
 #include <inttypes.h>
 #include <stdio.h>
-
-#include "segment.h"
+#include <string.h>
 
 void fill_crc_table(crc_table table)
 {
@@ -15,11 +14,11 @@ void fill_crc_table(crc_table table)
 }
 
 /* The method is "slicing by 8". */
-uint32_t checksum(const uint32_t table[8][256], const word *words, size_t size)
+uint32_t checksum(const uint32_t table[8][256], const uint64_t *words, size_t size)
 {
     uint32_t crc = UINT32_MAX;
     for (; size >= 8; size -= 8) {
-        word bytes = *words++ ^ crc;
+        uint64_t bytes = *words++ ^ crc;
         crc = 0;
 #pragma GCC unroll 8
         for (int i = 0; i < 8; i++)

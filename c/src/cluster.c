@@ -1,10 +1,25 @@
-/* Which cluster a store belongs to, and which members it can fall back on. */
-
-#include "store.h"
+#include "cluster.h"
 
 #define FIRST_REFRESH_PAUSE SECOND
 #define LONGEST_REFRESH_PAUSE (60 * SECOND)
 #define STEP_DOWN_TIME (3 * SECOND) /* within which a leader without a quorum has stepped down */
+
+void cluster_init(struct cluster *cluster, uint64_t id)
+{
+    cluster->id = id;
+    cluster->is_confirmed = id != 0;
+    cluster->connection = &cluster->connections[0];
+    cluster->spare_connection = &cluster->connections[1];
+    cluster->connection->security = cluster->spare_connection->security = &cluster->security;
+}
+
+void cluster_close(struct cluster *cluster)
+{
+    connection_close(&cluster->connections[0]);
+    connection_close(&cluster->connections[1]);
+    tls_unload(&cluster->security.tls);
+    explicit_bzero(cluster->security.password, strlen(cluster->security.password));
+}
 
 void cluster_adopt(struct cluster *cluster, uint64_t id)
 {
@@ -32,17 +47,16 @@ static void learn_cluster(struct cluster *cluster, unsigned procedure, const any
     }
 }
 
-int cluster_call(kv_store *store, struct connection *connection, const struct rpc_call *call,
+int cluster_call(struct cluster *cluster, struct connection *connection, const struct rpc_call *call,
                  kv_request_header *header, void **reply)
 {
-    struct cluster *cluster = &store->cluster;
     /* The node gives up a little earlier than we do, because its error says more than a timeout. */
     int64_t wait = connection->poll_end ? connection->poll_end - now() : 0;
     int64_t silence = connection->socket.limits.silence_timeout;
     header->deadline_ms = (MAX(wait, 0) + silence - MIN(silence / 20, SECOND / 10)) / MILLISECOND + 1;
     header->cluster_id = cluster->id;
-    header->name_space.name_space_val = store->name_space;
-    header->name_space.name_space_len = strlen(store->name_space);
+    header->name_space.name_space_val = cluster->name_space;
+    header->name_space.name_space_len = strlen(cluster->name_space);
     /* A reinstalled node may have just started as a cluster of its own. It rejects calls with `hops`,
        which says that we know other nodes. A follower can't forward those, so it gets a second one. */
     header->hops = !cluster->id && (cluster->configured_count > 1 || connection->address->peer_count > 1);
@@ -58,24 +72,15 @@ int cluster_call(kv_store *store, struct connection *connection, const struct rp
     return code;
 }
 
-const char *status_property(const kv_status_reply *reply, const char *name)
-{
-    const kv_status_ok *status = &reply->result.kv_status_result_u.ok;
-    for (u_int i = 0; i < status->properties.properties_len; i++)
-        if (strcmp(status->properties.properties_val[i].name, name) == 0)
-            return status->properties.properties_val[i].value;
-    return "";
-}
-
-int cluster_ask_status(kv_store *store, struct connection *connection, kv_status_reply **reply)
+int cluster_ask_status(struct cluster *cluster, struct connection *connection, kv_status_reply **reply)
 {
     static const struct rpc_call call = {KV_PROGRAM, KV_V1, KV_STATUS, CODEC(xdr_kv_status_args),
                                          CODEC(xdr_kv_status_reply), 0, sizeof **reply};
     void *block = NULL;
-    int code = cluster_call(store, connection, &call, &(kv_request_header) {0}, &block);
+    int code = cluster_call(cluster, connection, &call, &(kv_request_header) {0}, &block);
     *reply = block;
     if (code == KV_OK && (*reply)->result.code == KV_OK)
-        store->cluster.uses_etcd = *status_property(*reply, "engine") != '\0';
+        cluster->uses_etcd = *status_property(*reply, "engine") != '\0';
     return code;
 }
 
@@ -115,22 +120,21 @@ static void update_members(struct cluster *cluster, const kv_status_ok *status)
 }
 
 /* The library has no thread for this, so it precedes the first call, and later ones less and less often. */
-int cluster_refresh(kv_store *store)
+int cluster_refresh(struct cluster *cluster)
 {
-    struct cluster *cluster = &store->cluster;
     if (now() < cluster->refresh_time + cluster->refresh_pause)
         return KV_OK;
     kv_status_reply *reply;
-    int code = cluster_ask_status(store, store->connection, &reply);
+    int code = cluster_ask_status(cluster, cluster->connection, &reply);
     if (code != KV_OK)
         return code;
     const kv_status_ok *status = &reply->result.kv_status_result_u.ok;
     bool has_leader = reply->result.code == KV_OK && status->leader.id != 0;
     if (has_leader) { /* or else its list may be out of date */
-        const struct address *spare = store->spare_connection->address;
+        const struct address *spare = cluster->spare_connection->address;
         if (spare != NULL && spare >= &cluster->nodes[cluster->configured_count] &&
-            spare != store->connection->address)
-            connection_close(store->spare_connection); /* another member may get its entry */
+            spare != cluster->connection->address)
+            connection_close(cluster->spare_connection); /* another member may get its entry */
         update_members(cluster, status);
         cluster->is_confirmed |= cluster->id != 0 && now() > cluster->adoption_time + STEP_DOWN_TIME;
     }

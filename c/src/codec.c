@@ -89,3 +89,12 @@ int decode_reply(XDR *stream, size_t size, const struct rpc_call *call, void **r
             return KV_BAD_REPLY;
     }
 }
+
+const char *status_property(const kv_status_reply *reply, const char *name)
+{
+    const kv_status_ok *status = &reply->result.kv_status_result_u.ok;
+    for (u_int i = 0; i < status->properties.properties_len; i++)
+        if (strcmp(status->properties.properties_val[i].name, name) == 0)
+            return status->properties.properties_val[i].value;
+    return "";
+}

@@ -21,4 +21,7 @@ bool_t decode_name(XDR *stream, char *name);
 /* Decode the rest of a record of `size` bytes into one block. Return KV_OK, or the reason why not. */
 int decode_reply(XDR *stream, size_t size, const struct rpc_call *call, void **reply);
 
+/* Return the value of a property in a successful status, or "". */
+const char *status_property(const kv_status_reply *reply, const char *name);
+
 #endif

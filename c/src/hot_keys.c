@@ -1,9 +1,13 @@
-/* Reads with a maximum age: from the segment of a node on this host, or after a miss from a node. */
+#include "hot_keys.h"
 
 #include <stdio.h>
 #include <unistd.h>
 
+#include "checksums.h"
+#include "retry.h"
 #include "segment.h"
+
+#define MIN_RESTORE_TIME (300 * MILLISECOND) /* restoring etcd takes longer */
 
 /* The search for a segment at one of the configured nodes. */
 struct lookup {
@@ -13,6 +17,7 @@ struct lookup {
 };
 
 struct hot_keys {
+    struct client *client;
     struct segment segment;
     size_t local;        /* the segment's node */
     int64_t avoid_until; /* if it has failed us, until its segment is at least this recent */
@@ -23,12 +28,13 @@ struct hot_keys {
     struct lookup lookups[];
 };
 
-struct hot_keys *hot_keys_open(const kv_store *store)
+struct hot_keys *hot_keys_open(struct client *client)
 {
-    struct hot_keys *hot = calloc(1, sizeof *hot + store->cluster.configured_count * sizeof(struct lookup));
+    struct hot_keys *hot = calloc(1, sizeof *hot + client->cluster.configured_count * sizeof(struct lookup));
     if (hot != NULL) {
-        hot->name[0] = strlen(store->name_space);
-        memcpy(hot->name + 1, store->name_space, hot->name[0]);
+        hot->client = client;
+        hot->name[0] = strlen(client->cluster.name_space);
+        memcpy(hot->name + 1, client->cluster.name_space, hot->name[0]);
         fill_crc_table(hot->crc_table);
     }
     return hot;
@@ -41,33 +47,20 @@ void hot_keys_close(struct hot_keys *hot)
     free(hot);
 }
 
-void kv_store_require_revision(kv_store *store, uint64_t revision)
-{
-    if (store != NULL) {
-        store->required_at = now();
-        store->min_revision = MAX(store->min_revision, revision);
-    }
-}
-
-const char *kv_store_miss_reason(const kv_store *store)
-{
-    return store ? store->miss_reason : kv_store_error(NULL);
-}
-
 static bool is_alive(const struct segment *segment)
 {
     return now() < segment_time(segment, ALIVE_UNTIL);
 }
 
 /* Switch to the segment in a node's status. Return why that failed, or NULL. */
-static const char *switch_segment(kv_store *store, const kv_status_reply *reply)
+static const char *switch_segment(struct hot_keys *hot, const kv_status_reply *reply)
 {
-    struct hot_keys *hot = store->hot_keys;
+    struct cluster *cluster = &hot->client->cluster;
     if (reply->result.code != KV_OK)
         return reply->result.kv_status_result_u.error.message;
     if (reply->result.kv_status_result_u.ok.leader.id != 0)
-        cluster_adopt(&store->cluster, reply->header.cluster_id);
-    if (reply->header.cluster_id != store->cluster.id)
+        cluster_adopt(cluster, reply->header.cluster_id);
+    if (reply->header.cluster_id != cluster->id)
         return "it has no leader; check kvctl status";
     struct segment segment = {.crc_table = (const uint32_t (*)[256]) hot->crc_table};
     const char *problem = segment_open(&segment, reply);
@@ -79,17 +72,18 @@ static const char *switch_segment(kv_store *store, const kv_status_reply *reply)
 }
 
 /* Ask a node for its segment, and leave most of the time for the read. Return whether we have it. */
-static bool ask_for_segment(kv_store *store, struct address *node, struct lookup *lookup)
+static bool ask_for_segment(struct hot_keys *hot, struct address *node, struct lookup *lookup)
 {
-    int64_t timeout = MIN(store->timeout / 10, SECOND / 2);
-    struct connection connection = {.security = &store->security, .connect_timeout = timeout,
+    struct client *client = hot->client;
+    int64_t timeout = MIN(client->timeout / 10, SECOND / 2);
+    struct connection connection = {.security = &client->cluster.security, .connect_timeout = timeout,
                                     .socket.limits = {timeout, now() + timeout, NULL}};
     kv_status_reply *reply = NULL;
     bool has_reply = connection_open(&connection, node) == KV_OK &&
-                     cluster_ask_status(store, &connection, &reply) == KV_OK;
+                     cluster_ask_status(&client->cluster, &connection, &reply) == KV_OK;
     connection_close(&connection);
-    store->deadline += connection.lookup_time;
-    const char *problem = has_reply ? switch_segment(store, reply) : connection.failure.text;
+    client->deadline += connection.lookup_time;
+    const char *problem = has_reply ? switch_segment(hot, reply) : connection.failure.text;
     lookup->is_remote = problem == SEGMENT_NOT_HERE;
     snprintf(lookup->problem, TEXT_BYTES, "%s: %.1200s", node->text,
              problem ? problem : "it is not updating its segment");
@@ -98,11 +92,11 @@ static bool ask_for_segment(kv_store *store, struct address *node, struct lookup
 }
 
 /* Look for a node on this host. An address doesn't tell, so try to open each node's segment. */
-static void find_segment(kv_store *store)
+static void find_segment(struct hot_keys *hot)
 {
-    struct hot_keys *hot = store->hot_keys;
-    size_t count = store->cluster.configured_count;
-    int64_t deadline = now() + store->timeout / 4;
+    struct client *client = hot->client;
+    size_t count = client->cluster.configured_count;
+    int64_t deadline = now() + client->timeout / 4;
     char *path = hot->segment.path;
     if (path[0] != '\0' && access(path, F_OK) != 0) { /* its node has stopped or restarted */
         path[0] = '\0';
@@ -114,7 +108,7 @@ static void find_segment(kv_store *store)
         int64_t start = now();
         if (start < lookup->next_time)
             continue;
-        if (ask_for_segment(store, &store->cluster.nodes[index], lookup)) {
+        if (ask_for_segment(hot, &client->cluster.nodes[index], lookup)) {
             hot->local = index;
             hot->avoid_until = lookup->pause = 0;
             lookup->next_time = now() + SECOND / 2;
@@ -139,47 +133,58 @@ static const char *explain_no_segment(struct hot_keys *hot, size_t count)
     return size > 0 ? hot->miss_reason : hot->lookups[0].problem;
 }
 
-static int get_from_nodes(kv_store *store, const void *key, size_t key_size, void **reply)
+static int get_from_nodes(struct hot_keys *hot, const void *key, size_t key_size, void **reply)
 {
-    struct hot_keys *hot = store->hot_keys;
+    struct client *client = hot->client;
     kv_get_args arguments = {.key = {key_size, (char *) key}, .header.consistency = KV_SERIALIZABLE};
     /* A restored etcd reuses revisions, so a node that is cut off can't vouch for an old one. Ask for a
        state that is younger than the write instead. The node's clock may run 0.1% slower. */
-    int64_t write_age_ms = (now() - store->required_at) / MILLISECOND * 999 / 1000;
-    bool asks_by_age = store->cluster.uses_etcd && store->min_revision != 0 && write_age_ms > 1000;
-    arguments.header.min_revision = asks_by_age ? 0 : store->min_revision;
-    arguments.header.max_age_ms = asks_by_age ? MIN(store->max_age_ms, write_age_ms) : store->max_age_ms;
+    int64_t write_age_ms = (now() - client->required_at) / MILLISECOND * 999 / 1000;
+    bool asks_by_age = client->cluster.uses_etcd && client->min_revision != 0 && write_age_ms > 1000;
+    arguments.header.min_revision = asks_by_age ? 0 : client->min_revision;
+    arguments.header.max_age_ms = asks_by_age ? MIN(client->max_age_ms, write_age_ms) : client->max_age_ms;
     /* A store with only hits has made no call that shows its cluster's quorum, but the segment does. */
     int64_t known_at = segment_time(&hot->segment, KNOWN_AT);
-    store->cluster.is_confirmed |= known_at > store->cluster.adoption_time;
+    client->cluster.is_confirmed |= known_at > client->cluster.adoption_time;
     /* A node caches only the keys that it serves, so prefer the local one. */
     bool is_local = is_alive(&hot->segment) && known_at >= hot->avoid_until;
     if (is_local)
-        store->cluster.current = hot->local;
-    int code = store_call(store, KV_GET, &arguments, reply);
-    if (is_local && store->cluster.current != hot->local)
+        client->cluster.current = hot->local;
+    int code = retry_call(client, KV_GET, &arguments, reply);
+    if (is_local && client->cluster.current != hot->local)
         hot->avoid_until = now() + SECOND;
     if (code == KV_FUTURE_REVISION) { /* after a restore; a linearizable read satisfies any bound */
         free(*reply);
         arguments.header = (kv_request_header) {0};
-        code = store_call(store, KV_GET, &arguments, reply);
+        code = retry_call(client, KV_GET, &arguments, reply);
         if (code == KV_OK || code == KV_NOT_FOUND)
-            store->min_revision = ((any_reply *) *reply)->header.revision;
+            client->min_revision = ((any_reply *) *reply)->header.revision;
     }
     return code;
 }
 
 /* After the store has moved to another cluster, its writes no longer change the segment. */
-static void close_foreign_segment(kv_store *store)
+static void close_foreign_segment(struct hot_keys *hot)
 {
-    struct segment *segment = &store->hot_keys->segment;
-    if (segment->data != NULL && segment->header[CLUSTER] != store->cluster.id)
+    struct segment *segment = &hot->segment;
+    if (segment->data != NULL && segment->header[CLUSTER] != hot->client->cluster.id)
         segment_close(segment);
 }
 
-int hot_keys_get(kv_store *store, const void *key, size_t key_size, kv_item *item, void **reply)
+/* Look up the last name. Return the reason for a miss, or NULL. */
+static inline const char *read_segment(struct hot_keys *hot, kv_item *item)
 {
-    struct hot_keys *hot = store->hot_keys;
+    const struct client *client = hot->client;
+    /* A restored etcd reuses revisions, so that of an older segment proves nothing. */
+    int64_t min_known_at = client->cluster.uses_etcd ? client->required_at - MIN_RESTORE_TIME : INT64_MIN;
+    struct freshness freshness = {client->max_age_ms, client->min_revision, min_known_at};
+    return segment_read(&hot->segment, &freshness, hot->name, hot->name_size, item);
+}
+
+int hot_keys_get(struct hot_keys *hot, const void *key, size_t key_size, kv_item *item, void **reply,
+                 const char **miss_reason)
+{
+    struct client *client = hot->client;
     struct segment *segment = &hot->segment;
     size_t size = 1 + hot->name[0] + key_size;
     if (size != hot->name_size || memcmp(hot->name + size - key_size, key, key_size) != 0) {
@@ -187,33 +192,33 @@ int hot_keys_get(kv_store *store, const void *key, size_t key_size, kv_item *ite
         hot->name_size = size;
         segment->fingerprint = 0;
     }
-    close_foreign_segment(store);
-    const char *miss = segment_read(segment, store, hot->name, size, item);
+    close_foreign_segment(hot);
+    const char *miss = read_segment(hot, item);
     if (miss != NULL)
-        store->deadline = now() + store->timeout;
-    if (miss != NULL && store->security.user[0] != '\0') {
+        client->deadline = now() + client->timeout;
+    if (miss != NULL && client->cluster.security.user[0] != '\0') {
         miss = "accounts do not use shared memory, because it cannot check their rights";
     } else if (miss != NULL && !is_alive(segment)) {
-        find_segment(store);
-        close_foreign_segment(store);
-        miss = is_alive(segment) ? segment_read(segment, store, hot->name, size, item)
-                                 : explain_no_segment(hot, store->cluster.configured_count);
+        find_segment(hot);
+        close_foreign_segment(hot);
+        miss = is_alive(segment) ? read_segment(hot, item)
+                                 : explain_no_segment(hot, client->cluster.configured_count);
     }
-    store->miss_reason = miss ? miss : "";
+    *miss_reason = miss ? miss : "";
     segment_count(segment, miss ? MISSES : HITS);
     if (miss == NULL) {
         item->key.key_val = (char *) key;
         item->key.key_len = key_size;
         if (item->value.value_val == NULL)
-            strcpy(store->error, "key not found"); /* formatting it would double the time of a hit */
+            strcpy(client->error, "key not found"); /* formatting it would double the time of a hit */
         return item->value.value_val ? KV_OK : KV_NOT_FOUND;
     }
 
     segment_count(segment, FALLBACKS);
-    int code = get_from_nodes(store, key, key_size, reply);
+    int code = get_from_nodes(hot, key, key_size, reply);
     if (code == KV_OK)
         *item = ((kv_get_reply *) *reply)->result.kv_get_result_u.item;
     if (segment->data && !segment_has_room(segment, size + (code == KV_OK ? item->value.value_len : 0)))
-        store->miss_reason = "the key and its value do not fit into a slot; raise kvd --cache-slot-size";
+        *miss_reason = "the key and its value do not fit into a slot; raise kvd --cache-slot-size";
     return code;
 }

@@ -2,6 +2,7 @@
 
 #include <inttypes.h>
 
+#include "retry.h"
 #include "store.h"
 
 #define OPAQUE(bytes, size) {(size), (char *) (bytes)} /* the initializer of an opaque<> */
@@ -14,20 +15,21 @@ static inline int begin(kv_store *store, const void *key, size_t size, bool is_p
 {
     int code = store_begin(store, has_pointers && (key != NULL || size == 0));
     if (code == KV_OK && size > KV_KEY_MAX)
-        return store_fail(store, KV_TOO_LARGE, "the key has %zu bytes; use at most %d", size, KV_KEY_MAX);
+        return client_fail(&store->client, KV_TOO_LARGE, "the key has %zu bytes; use at most %d", size,
+                           KV_KEY_MAX);
     if (code == KV_OK && size == 0 && !is_prefix)
-        return store_fail(store, KV_INVALID, "the key is empty; use at least one byte");
+        return client_fail(&store->client, KV_INVALID, "the key is empty; use at least one byte");
     return code;
 }
 
-static int fail_without_memory(kv_store *store)
+static int fail_without_memory(struct client *client)
 {
-    return store_fail(store, KV_NO_MEMORY, "out of memory for the result; free some, and retry");
+    return client_fail(client, KV_NO_MEMORY, "out of memory for the result; free some, and retry");
 }
 
-static int fail_without_progress(kv_store *store)
+static int fail_without_progress(struct client *client)
 {
-    return store_fail(store, KV_BAD_REPLY, "the node's cursor does not advance; see its log");
+    return client_fail(client, KV_BAD_REPLY, "the node's cursor does not advance; see its log");
 }
 
 /* ------------------------------------------------------------------------------- items */
@@ -43,7 +45,7 @@ static size_t item_size(size_t key_size, size_t value_size)
     return (sizeof(kv_store_item) + key_size + 1 + value_size + 1 + 7) / 8 * 8;
 }
 
-static int append_item(kv_store *store, struct item_list *list, const kv_item *source, bool is_deleted)
+static int append_item(struct client *client, struct item_list *list, const kv_item *source, bool is_deleted)
 {
     size_t key_size = source->key.key_len, value_size = is_deleted ? 0 : source->value.value_len;
     size_t size = list->size + item_size(key_size, value_size);
@@ -51,7 +53,7 @@ static int append_item(kv_store *store, struct item_list *list, const kv_item *s
         list->capacity = MAX(size, list->capacity + list->capacity / 2);
         char *block = list->block ? realloc(list->block, list->capacity) : malloc(list->capacity);
         if (block == NULL)
-            return fail_without_memory(store);
+            return fail_without_memory(client);
         list->block = block;
     }
     kv_store_item *item = (kv_store_item *) (list->block + list->size);
@@ -85,9 +87,9 @@ static kv_store_item *finish_items(struct item_list *list, int code, uint64_t ma
 
 /* ------------------------------------------------------------------------------- reads */
 
-static int get_current(kv_store *store, const void *key, size_t key_size, kv_item *item, void **reply)
+static int get_current(struct client *client, const void *key, size_t key_size, kv_item *item, void **reply)
 {
-    int code = store_call(store, KV_GET, &(kv_get_args) {.key = OPAQUE(key, key_size)}, reply);
+    int code = retry_call(client, KV_GET, &(kv_get_args) {.key = OPAQUE(key, key_size)}, reply);
     if (code == KV_OK)
         *item = RESULT(get, *reply)->item;
     return code;
@@ -95,10 +97,10 @@ static int get_current(kv_store *store, const void *key, size_t key_size, kv_ite
 
 static int get(kv_store *store, const void *key, size_t key_size, kv_item *item, void **reply)
 {
-    if (store->max_age_ms != 0)
-        return hot_keys_get(store, key, key_size, item, reply);
+    if (store->client.max_age_ms != 0)
+        return hot_keys_get(store->hot_keys, key, key_size, item, reply, &store->miss_reason);
     store->miss_reason = "the option max_age_ms is 0";
-    return get_current(store, key, key_size, item, reply);
+    return get_current(&store->client, key, key_size, item, reply);
 }
 
 int kv_store_read(kv_store *store, const void *key, size_t key_size, kv_store_item **item)
@@ -108,7 +110,7 @@ int kv_store_read(kv_store *store, const void *key, size_t key_size, kv_store_it
     void *reply = NULL;
     int code = begin(store, key, key_size, false, item != NULL);
     if (code == KV_OK && (code = get(store, key, key_size, &source, &reply)) == KV_OK)
-        code = append_item(store, &list, &source, false);
+        code = append_item(&store->client, &list, &source, false);
     free(reply);
     if (item != NULL)
         *item = finish_items(&list, code, UINT64_MAX);
@@ -125,7 +127,7 @@ int kv_store_get(kv_store *store, const void *key, size_t key_size, char **value
         if ((copy = malloc(item.value.value_len + 1)) != NULL)
             memcpy(copy, item.value.value_val, item.value.value_len + 1);
         else
-            code = fail_without_memory(store);
+            code = fail_without_memory(&store->client);
     }
     if (reply != NULL)
         free(reply);
@@ -153,13 +155,13 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
     int code = begin(store, prefix, prefix_size, true, items != NULL);
     for (bool has_more = true; code == KV_OK && has_more;) {
         void *previous_reply = reply; /* the cursor points into it */
-        store->deadline = 0;
-        if ((code = store_call(store, KV_RANGE, &arguments, &reply)) == KV_OK) {
+        store->client.deadline = 0;
+        if ((code = retry_call(&store->client, KV_RANGE, &arguments, &reply)) == KV_OK) {
             const kv_range_ok *page = &RESULT(range, reply)->ok;
             if ((has_more = page->more) && !is_after(&page->next, &arguments.range.page))
-                code = fail_without_progress(store);
+                code = fail_without_progress(&store->client);
             for (u_int i = 0; code == KV_OK && i < page->items.items_len; i++)
-                code = append_item(store, &list, &page->items.items_val[i], false);
+                code = append_item(&store->client, &list, &page->items.items_val[i], false);
             arguments.range.page = page->next;
         }
         free(previous_reply);
@@ -167,7 +169,7 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
     uint64_t list_revision = code == KV_OK ? RESULT(range, reply)->ok.revision : 0;
     free(reply);
     if (code == KV_OK)
-        kv_store_require_revision(store, list_revision);
+        client_require_revision(&store->client, list_revision);
     if (revision != NULL)
         *revision = list_revision;
     if (items != NULL)
@@ -176,29 +178,29 @@ int kv_store_list(kv_store *store, const void *prefix, size_t prefix_size, kv_st
 }
 
 /* Poll once, append the events, and advance the position. */
-static int poll_events(kv_store *store, kv_watch_args *arguments, struct item_list *list)
+static int poll_events(struct client *client, kv_watch_args *arguments, struct item_list *list)
 {
-    uint64_t cluster_id = store->cluster.id;
+    uint64_t cluster_id = client->cluster.id;
     void *reply;
-    store->deadline = 0;
-    int code = store_call(store, KV_WATCH, arguments, &reply);
+    client->deadline = 0;
+    int code = retry_call(client, KV_WATCH, arguments, &reply);
     /* Whatever the code is, because the next call can no longer tell that the cluster is another. */
-    if (code == KV_FUTURE_REVISION || (cluster_id && store->cluster.id && cluster_id != store->cluster.id))
-        code = store_fail(store, KV_COMPACTED, "the revision is unknown, as after a restore; list again");
-    if (code == KV_OK && !store->interruption.has_request) {
+    if (code == KV_FUTURE_REVISION || (cluster_id && client->cluster.id && cluster_id != client->cluster.id))
+        code = client_fail(client, KV_COMPACTED, "the revision is unknown, as after a restore; list again");
+    if (code == KV_OK && !client->interruption.has_request) {
         const kv_watch_ok *ok = &RESULT(watch, reply)->ok;
         kv_watch_position old = arguments->position, next = arguments->position = ok->next;
         bool is_stuck = next.revision == old.revision && next.offset != 0 && next.offset <= old.offset;
-        bool lacks_position = next.revision == 0 && !store->interruption.has_signal;
+        bool lacks_position = next.revision == 0 && !client->interruption.has_signal;
         if (is_stuck && ok->events.events_len == 0)
-            code = store_fail(store, KV_UNAVAILABLE, "timed out within a large transaction; try again");
+            code = client_fail(client, KV_UNAVAILABLE, "timed out within a large transaction; try again");
         else if (is_stuck || lacks_position || next.revision < old.revision)
-            code = fail_without_progress(store);
+            code = fail_without_progress(client);
         const kv_event *event = ok->events.events_val;
         for (u_int i = 0; code == KV_OK && i < ok->events.events_len; i++, event++)
             code = event->kind == KV_EVENT_PUT || event->kind == KV_EVENT_DELETE
-                 ? append_item(store, list, &event->item, event->kind == KV_EVENT_DELETE)
-                 : store_fail(store, KV_BAD_REPLY, "an event is of an unknown kind; upgrade this library");
+                 ? append_item(client, list, &event->item, event->kind == KV_EVENT_DELETE)
+                 : client_fail(client, KV_BAD_REPLY, "an event is of an unknown kind; upgrade this library");
     }
     free(reply);
     return code;
@@ -212,29 +214,31 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
         *changes = NULL;
     int code = begin(store, key, key_size, flags & KV_STORE_PREFIX, revision != NULL && changes != NULL);
     if (code == KV_OK && (flags & ~KV_STORE_PREFIX || *revision >= INT64_MAX))
-        return store_fail(store, KV_INVALID, "pass 0 or KV_STORE_PREFIX as flags, and a valid revision");
+        return client_fail(&store->client, KV_INVALID,
+                           "pass 0 or KV_STORE_PREFIX as flags, and a valid revision");
     if (code != KV_OK)
         return code;
+    struct client *client = &store->client;
     kv_key_range keys = {.kind = flags ? KV_PREFIX : KV_SINGLE, .key = OPAQUE(key, key_size)};
     kv_watch_args arguments = {.ranges = {1, &keys}, .position.revision = *revision ? *revision + 1 : 0};
     const kv_watch_position *next = &arguments.position;
     struct item_list list = {0};
     int64_t end = now() + from_ms(wait_ms);
-    store->interruption.has_request = store->interruption.has_signal = false;
+    client->interruption.has_request = client->interruption.has_signal = false;
     do {
         int64_t wait = end - now();
         arguments.flags = wait <= 0 || next->offset != 0 ? KV_WATCH_NO_WAIT : 0;
         /* Even with that flag, `wait_ms` would limit the node's time to fetch past events. */
         arguments.wait_ms = arguments.flags ? 0 : MIN(wait, 3600 * SECOND) / MILLISECOND + 1;
-        code = poll_events(store, &arguments, &list);
-        if (code != KV_OK || store->interruption.has_request || next->revision == 0)
+        code = poll_events(client, &arguments, &list);
+        if (code != KV_OK || client->interruption.has_request || next->revision == 0)
             break;
         *revision = next->revision - 1;
         if (list.size > 0 && ((kv_store_item *) list.block)->revision < next->revision) {
-            kv_store_require_revision(store, *revision);
+            client_require_revision(client, *revision);
             break;
         }
-    } while (next->offset != 0 || (now() < end && !store->interruption.has_signal));
+    } while (next->offset != 0 || (now() < end && !client->interruption.has_signal));
     *changes = finish_items(&list, code, *revision);
     return code;
 }
@@ -242,83 +246,84 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
 /* ------------------------------------------------------------------------------- writes */
 
 /* Run one operation in a transaction, if the key has this revision. */
-static int write_if(kv_store *store, const void *key, size_t key_size, kv_operation operation,
+static int write_if(struct client *client, const void *key, size_t key_size, kv_operation operation,
                     uint64_t if_revision, uint64_t *revision)
 {
     kv_compare compare = {.keys.key = OPAQUE(key, key_size), .target = KV_TARGET_MOD_REVISION,
                           .number = MIN(if_revision, INT64_MAX)};
     kv_txn_args arguments = {.txn = {.compares = {1, &compare}, .success = {1, &operation}}};
     void *reply;
-    int code = store_call(store, KV_TXN, &arguments, &reply);
+    int code = retry_call(client, KV_TXN, &arguments, &reply);
     if (code == KV_OK && RESULT(txn, reply)->ok.succeeded)
         *revision = RESULT(txn, reply)->ok.commit.revision;
     else if (code == KV_OK && if_revision == 0)
-        code = store_fail(store, KV_CONFLICT, "the key exists; read it, and pass its revision");
+        code = client_fail(client, KV_CONFLICT, "the key exists; read it, and pass its revision");
     else if (code == KV_OK)
-        code = store_fail(store, KV_CONFLICT, "the key is not at revision %" PRIu64 "; read it again",
-                          if_revision);
+        code = client_fail(client, KV_CONFLICT, "the key is not at revision %" PRIu64 "; read it again",
+                           if_revision);
     free(reply);
     return code;
 }
 
 /* Put a key, with a condition unless `if_revision` is NULL. */
-static int put(kv_store *store, const kv_put_op *operation, const uint64_t *if_revision, uint64_t *revision)
+static int put(struct client *client, const kv_put_op *operation, const uint64_t *if_revision,
+               uint64_t *revision)
 {
     if (if_revision != NULL)
-        return write_if(store, operation->key.key_val, operation->key.key_len,
+        return write_if(client, operation->key.key_val, operation->key.key_len,
                         (kv_operation) {KV_OPERATION_PUT, {.put = *operation}}, *if_revision, revision);
     void *reply;
-    int code = store_call(store, KV_PUT, &(kv_put_args) {.put = *operation}, &reply);
+    int code = retry_call(client, KV_PUT, &(kv_put_args) {.put = *operation}, &reply);
     if (code == KV_OK)
         *revision = RESULT(put, reply)->ok.commit.revision;
     free(reply);
     return code;
 }
 
-static int call_for_code(kv_store *store, unsigned procedure, const void *arguments)
+static int call_for_code(struct client *client, unsigned procedure, const void *arguments)
 {
     void *reply;
-    int code = store_call(store, procedure, arguments, &reply);
+    int code = retry_call(client, procedure, arguments, &reply);
     free(reply);
     return code;
 }
 
 /* Put a key under a new lease. Since that ends with its key, each put drops the lease of the last. */
-static int grant_and_put(kv_store *store, kv_put_op *operation, const uint64_t *if_revision,
+static int grant_and_put(struct client *client, kv_put_op *operation, const uint64_t *if_revision,
                          uint64_t ttl_ms, uint64_t *revision)
 {
     operation->lease = random_number() >> 3 | LEASE_OF_KEYS;
     kv_lease_grant_args grant = {.ttl_ms = ttl_ms, .lease = operation->lease};
-    int code = call_for_code(store, KV_LEASE_GRANT, &grant);
-    store->may_have_happened = false; /* that is about the key */
+    int code = call_for_code(client, KV_LEASE_GRANT, &grant);
+    client->may_have_happened = false; /* that is about the key */
     if (code != KV_OK && code != KV_LEASE_EXISTS) /* the id is random, so it was an earlier attempt's */
         return code;
-    code = put(store, operation, if_revision, revision);
-    if (code == KV_OK || code == KV_LEASE_UNKNOWN || store->may_have_happened)
+    code = put(client, operation, if_revision, revision);
+    if (code == KV_OK || code == KV_LEASE_UNKNOWN || client->may_have_happened)
         return code;
 
     char error[TEXT_BYTES]; /* The lease got no key, so it would stay for its whole TTL. */
-    strcpy(error, store->error);
-    store->deadline = now() + MIN(store->timeout, REVOKE_TIMEOUT);
-    call_for_code(store, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = grant.lease});
-    store->may_have_happened = false;
-    return store_fail(store, code, "%s", error);
+    strcpy(error, client->error);
+    client->deadline = now() + MIN(client->timeout, REVOKE_TIMEOUT);
+    call_for_code(client, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = grant.lease});
+    client->may_have_happened = false;
+    return client_fail(client, code, "%s", error);
 }
 
 /* The lease can expire before the put arrives. A second try helps after a failover, not on a slow link. */
-static int put_with_lease(kv_store *store, kv_put_op *operation, const uint64_t *if_revision,
+static int put_with_lease(struct client *client, kv_put_op *operation, const uint64_t *if_revision,
                           uint64_t ttl_ms, uint64_t *revision)
 {
     int64_t start = now();
-    int code = grant_and_put(store, operation, if_revision, ttl_ms, revision);
-    if (code == KV_LEASE_UNKNOWN && now() + (now() - start) < store->deadline) {
+    int code = grant_and_put(client, operation, if_revision, ttl_ms, revision);
+    if (code == KV_LEASE_UNKNOWN && now() + (now() - start) < client->deadline) {
         start = now();
-        code = grant_and_put(store, operation, if_revision, ttl_ms, revision);
+        code = grant_and_put(client, operation, if_revision, ttl_ms, revision);
     }
     if (code != KV_LEASE_UNKNOWN)
         return code;
-    return store_fail(store, KV_UNAVAILABLE, "the put took %" PRId64 " ms, so its TTL ended before it "
-                      "arrived; use a longer ttl_ms than %" PRIu64, (now() - start) / MILLISECOND, ttl_ms);
+    return client_fail(client, KV_UNAVAILABLE, "the put took %" PRId64 " ms, so its TTL ended before it "
+                       "arrived; use a longer ttl_ms than %" PRIu64, (now() - start) / MILLISECOND, ttl_ms);
 }
 
 static int begin_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t size,
@@ -326,8 +331,8 @@ static int begin_put(kv_store *store, const void *key, size_t key_size, const vo
 {
     int code = begin(store, key, key_size, false, has_pointers && (value != NULL || size == 0));
     if (code == KV_OK && size > KV_VALUE_MAX)
-        return store_fail(store, KV_TOO_LARGE, "the value has %zu bytes; use at most %d", size,
-                          KV_VALUE_MAX);
+        return client_fail(&store->client, KV_TOO_LARGE, "the value has %zu bytes; use at most %d", size,
+                           KV_VALUE_MAX);
     return code;
 }
 
@@ -338,8 +343,8 @@ static int any_put(kv_store *store, const void *key, size_t key_size, const void
     uint64_t new_revision = 0;
     int code = begin_put(store, key, key_size, value, value_size, true);
     if (code == KV_OK)
-        code = ttl_ms ? put_with_lease(store, &operation, if_revision, ttl_ms, &new_revision)
-                      : put(store, &operation, if_revision, &new_revision);
+        code = ttl_ms ? put_with_lease(&store->client, &operation, if_revision, ttl_ms, &new_revision)
+                      : put(&store->client, &operation, if_revision, &new_revision);
     if (revision != NULL)
         *revision = new_revision;
     return code;
@@ -368,9 +373,9 @@ int kv_store_delete(kv_store *store, const void *key, size_t key_size)
     kv_delete_args arguments = {.deletion.keys.key = OPAQUE(key, key_size)};
     void *reply = NULL;
     int code = begin(store, key, key_size, false, true);
-    if (code == KV_OK && (code = store_call(store, KV_DELETE, &arguments, &reply)) == KV_OK &&
+    if (code == KV_OK && (code = retry_call(&store->client, KV_DELETE, &arguments, &reply)) == KV_OK &&
         RESULT(delete, reply)->ok.deleted.count == 0)
-        code = store_fail(store, KV_NOT_FOUND, "key not found");
+        code = client_fail(&store->client, KV_NOT_FOUND, "key not found");
     free(reply);
     return code;
 }
@@ -379,60 +384,65 @@ int kv_store_delete_if(kv_store *store, const void *key, size_t key_size, uint64
 {
     kv_operation deletion = {KV_OPERATION_DELETE, {.deletion.keys.key = OPAQUE(key, key_size)}};
     int code = begin(store, key, key_size, false, true);
-    return code == KV_OK ? write_if(store, key, key_size, deletion, if_revision, &(uint64_t) {0}) : code;
+    if (code != KV_OK)
+        return code;
+    return write_if(&store->client, key, key_size, deletion, if_revision, &(uint64_t) {0});
 }
 
 /* Renew the lease of a registration, whose key is `item`. Put the value if that is another. */
-static int renew(kv_store *store, const kv_item *item, const kv_put_op *operation)
+static int renew(struct client *client, const kv_item *item, const kv_put_op *operation)
 {
     if (item->lease != operation->lease)
         return KV_CONFLICT;
-    int code = call_for_code(store, KV_LEASE_KEEPALIVE, &(kv_lease_keepalive_args) {.lease = item->lease});
+    int code = call_for_code(client, KV_LEASE_KEEPALIVE, &(kv_lease_keepalive_args) {.lease = item->lease});
     u_int size = operation->value.value_len;
     bool is_same = item->value.value_len == size &&
                    (size == 0 || memcmp(item->value.value_val, operation->value.value_val, size) == 0);
     uint64_t revision = item->mod_revision;
-    return code != KV_OK || is_same ? code : put(store, operation, &revision, &revision);
+    return code != KV_OK || is_same ? code : put(client, operation, &revision, &revision);
 }
 
 int kv_store_register(kv_store *store, const void *key, size_t key_size, const void *value,
                       size_t value_size, uint64_t ttl_ms, uint64_t *lease)
 {
     int code = begin_put(store, key, key_size, value, value_size, lease != NULL);
-    if (code != KV_OK || ttl_ms == 0)
-        return code ? code : store_fail(store, KV_INVALID, "ttl_ms is 0; pass a time, such as 10000");
+    if (code != KV_OK)
+        return code;
+    struct client *client = &store->client;
+    if (ttl_ms == 0)
+        return client_fail(client, KV_INVALID, "ttl_ms is 0; pass a time, such as 10000");
     kv_put_op operation = {OPAQUE(key, key_size), OPAQUE(value, value_size), *lease, 0};
     bool is_first = *lease == 0;
     if (!is_first) /* keep trying for as long as the lease lasts, if the call is on time */
-        store->deadline = now() + MIN(store->timeout, from_ms(ttl_ms) / 3 * 2);
+        client->deadline = now() + MIN(client->timeout, from_ms(ttl_ms) / 3 * 2);
     /* The first call reads too, so that a missing right shows at once. */
     kv_item item = {0};
     void *reply;
-    if ((code = get_current(store, key, key_size, &item, &reply)) == KV_OK && !is_first)
-        code = renew(store, &item, &operation);
+    if ((code = get_current(client, key, key_size, &item, &reply)) == KV_OK && !is_first)
+        code = renew(client, &item, &operation);
     free(reply);
     if (code == KV_NOT_FOUND || code == KV_LEASE_UNKNOWN || (code == KV_OK && is_first)) {
         if (!is_first)
-            store->deadline = 0; /* the lease is lost, so there is no more hurry */
+            client->deadline = 0; /* the lease is lost, so there is no more hurry */
         /* In etcd, an expired lease's key lingers for a moment. It is still ours to replace. */
         uint64_t revision = code == KV_LEASE_UNKNOWN ? item.mod_revision : 0;
-        code = put_with_lease(store, &operation, is_first ? NULL : &revision, ttl_ms, &revision);
+        code = put_with_lease(client, &operation, is_first ? NULL : &revision, ttl_ms, &revision);
         if (code == KV_CONFLICT && revision != 0)
-            code = put_with_lease(store, &operation, &(uint64_t) {0}, ttl_ms, &revision);
-        if (code == KV_OK || (store->may_have_happened && !is_first))
+            code = put_with_lease(client, &operation, &(uint64_t) {0}, ttl_ms, &revision);
+        if (code == KV_OK || (client->may_have_happened && !is_first))
             *lease = operation.lease;
     }
     return code != KV_CONFLICT ? code
-                               : store_fail(store, code, "somebody else has put the key; use another");
+                               : client_fail(client, code, "somebody else has put the key; use another");
 }
 
 int kv_store_unregister(kv_store *store, uint64_t lease)
 {
     int code = store_begin(store, true);
     if (code == KV_OK && lease != 0)
-        code = call_for_code(store, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = lease});
+        code = call_for_code(&store->client, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = lease});
     if (code != KV_LEASE_UNKNOWN)
         return code;
-    store->may_have_happened = false;
-    return store_succeed(store);
+    store->client.may_have_happened = false;
+    return client_succeed(&store->client);
 }

@@ -8,6 +8,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "checksums.h"
+#include "codec.h"
+#include "system.h"
+
 #ifdef __SIZEOF_INT128__
 typedef __uint128_t double_word;
 #else
@@ -18,8 +22,6 @@ typedef word double_word; /* only to compile, since a 32-bit program opens no se
 enum { SLOT_VERSION, SLOT_CHECK, SLOT_SIZES, SLOT_MOD_REVISION = 4, SLOT_NAME = 7 };
 enum { WANTED = 16, DAMAGED_SLOT = 24, LANES = 32 };
 enum { HEADER_BYTES = 4096, LANE_COUNT = 60 };
-
-#define MIN_RESTORE_TIME (300 * MILLISECOND) /* restoring etcd takes longer */
 
 const char SEGMENT_NOT_HERE[] = "its segment is not in this /dev/shm; list this host's node, and start "
                                 "containers with --ipc=host";
@@ -222,8 +224,8 @@ static bool copy_slot(struct segment *segment, const word *slot, word version)
 }
 
 /* The order of the loads matters. */
-const char *segment_read(struct segment *segment, const kv_store *store, const uint8_t *name, size_t size,
-                         kv_item *item)
+const char *segment_read(struct segment *segment, const struct freshness *freshness, const uint8_t *name,
+                         size_t size, kv_item *item)
 {
     static const char changed[] = "the key has just changed";
     static const char not_cached[] = "not cached: the key has not been read often enough, or a "
@@ -231,7 +233,7 @@ const char *segment_read(struct segment *segment, const kv_store *store, const u
     if (segment->data == NULL)
         return "no segment has been found yet";
     set_flag((uint8_t *) (segment->stats + WANTED)); /* or the node stops publishing its age */
-    if (store->min_revision != 0 && load_revision(segment) < store->min_revision)
+    if (freshness->min_revision != 0 && load_revision(segment) < freshness->min_revision)
         return "the segment does not have the required revision yet";
 
     ssize_t number = find_slot(segment, name, size);
@@ -248,10 +250,9 @@ const char *segment_read(struct segment *segment, const kv_store *store, const u
     if (time >= segment_time(segment, ALIVE_UNTIL))
         return "the node has stopped updating its segment";
     int64_t known_at = segment_time(segment, KNOWN_AT);
-    if (known_at == 0 || known_at < time - store->max_age_ms * MILLISECOND)
+    if (known_at == 0 || known_at < time - freshness->max_age_ms * MILLISECOND)
         return "the segment is older than the maximum age";
-    /* A restored etcd reuses revisions, so that of an older segment proves nothing. */
-    if (store->cluster.uses_etcd && known_at < store->required_at - MIN_RESTORE_TIME)
+    if (known_at < freshness->min_known_at)
         return "the segment is older than the write with the required revision";
     if (load(segment->data + GATE) != segment->header[EPOCH] || load(slot + SLOT_VERSION) != version)
         return changed;

@@ -2,10 +2,9 @@
 #ifndef SEGMENT_H
 #define SEGMENT_H
 
-#include "store.h"
+#include "codes.h"
 
 typedef uint64_t word;
-typedef uint32_t crc_table[8][256];
 
 /* The words of DATA's header, and the counters in a lane of STATS. */
 enum { LAYOUT = 1, CLUSTER = 3, NODE, BUCKETS, WAYS, SLOT_BYTES, PRIME, FACTOR, EPOCH, HEADER_WORDS,
@@ -24,6 +23,13 @@ struct segment {
     char path[TEXT_BYTES]; /* of STATS; empty once we have seen that it was removed */
 };
 
+/* How recent a segment must be for a read. */
+struct freshness {
+    unsigned max_age_ms;
+    uint64_t min_revision; /* 0 for any */
+    int64_t min_known_at;  /* before this time, the segment's revision proves nothing */
+};
+
 extern const char SEGMENT_NOT_HERE[];
 
 /* Open the segment in a node's status into a zeroed struct. Return why that failed, or NULL. */
@@ -34,16 +40,12 @@ void segment_close(struct segment *segment);
  * Look up a name: the namespace's length, the namespace and the key. Return the reason for a miss, or
  * NULL. After a hit, the value of `item` is NULL if the key does not exist.
  */
-const char *segment_read(struct segment *segment, const kv_store *store, const uint8_t *name, size_t size,
-                         kv_item *item);
+const char *segment_read(struct segment *segment, const struct freshness *freshness, const uint8_t *name,
+                         size_t size, kv_item *item);
 bool segment_has_room(const struct segment *segment, size_t size);
 void segment_count(struct segment *segment, int counter);
 
 /* Return KNOWN_AT or ALIVE_UNTIL, or 0 if there is no segment or the seal is wrong. */
 int64_t segment_time(const struct segment *segment, int index);
-
-void fill_crc_table(crc_table table);
-uint32_t checksum(const uint32_t table[8][256], const word *words, size_t size); /* zlib's CRC-32 */
-void sha256(const uint8_t *message, size_t size, char hex[65]);                 /* FIPS 180-4 */
 
 #endif

@@ -1,4 +1,4 @@
-/* TLS 1.3 through OpenSSL, on top of socket_transfer, so that its timeouts apply and no SIGPIPE. */
+/* TLS 1.3 through OpenSSL, on top of socket_transfer, which has timeouts and raises no SIGPIPE. */
 #ifndef TLS_H
 #define TLS_H
 

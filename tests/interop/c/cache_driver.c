@@ -16,6 +16,7 @@
 static void before_load(const void *address, int order);
 #define __atomic_load_n(address, order) (before_load(address, order), __atomic_load_n(address, order))
 #include "segment.c"
+#include "store.h"
 
 static kv_store *store;
 static const char *servers;
@@ -36,7 +37,7 @@ static void before_load(const void *address, int order)
 static int read_with_age(kv_store *store, const char *key, size_t size, unsigned max_age_ms,
                          kv_store_item **item)
 {
-    store->max_age_ms = max_age_ms;
+    store->client.max_age_ms = max_age_ms;
     return kv_store_read(store, key, size, item);
 }
 
