@@ -77,7 +77,7 @@ LIMITS: dict[str, tuple[object, ...]] = {
 def test_each_row_has_a_test() -> None:
     assert {name.strip("`") for name in ROWS} == LIMITS.keys()
     sources = "".join(
-        file.read_text("utf-8") for file in Path(__file__).parents[1].rglob("test_*.py")
+        file.read_text("utf-8") for file in Path(__file__).parents[2].rglob("test_*.py")
     )
     assert {test for test, *_ in LIMITS.values()} <= set(re.findall(r"def (test_\w+)", sources))
 

@@ -200,7 +200,7 @@ def member_infos(*nodes: int) -> dict[int, raft.member_info]:
     return {node: info(node) for node in nodes}
 
 
-@pytest.mark.parametrize("addresses", list(itertools.permutations("abcd")))
+@pytest.mark.parametrize("addresses", list(itertools.permutations(["a:1", "b:1", "c:1", "d:1"])))
 def test_cluster_forms_for_any_order_of_addresses(addresses: tuple[str, ...]) -> None:
     first, second, third = (rules(node) for node in (1, 2, 3))
     peers = (
@@ -219,24 +219,26 @@ def test_silence_at_own_address_is_ignored_only_with_other_nodes() -> None:
     first = rules(1)
     own = {first.local_info.address: PeerStatus()}
     second = status_of(rules_with_peers(2, first), first)
-    assert isinstance(decide(first, {**own, "a": second}), FormCluster)
-    # Here --advertise may be the other node's address, and "a" is this node's real one.
-    decision = decide(first, {**own, "a": status_of(first, first)})
+    assert isinstance(decide(first, {**own, "a:1": second}), FormCluster)
+    # Here --advertise may be the other node's address, and "a:1" is this node's real one.
+    decision = decide(first, {**own, "a:1": status_of(first, first)})
     assert isinstance(decision, KeepWaiting)
     assert "--advertise" in decision.reasons[0]
     # Two nodes with the same options must not leave out the one that has this address.
     twin = HandshakeRules(replace(info(2), address=first.local_info.address), 1, counting_bytes())
     twin.announce((first.local_info, twin.local_info), 2)
-    assert isinstance(decide(first, {**own, "a": status_of(twin, first)}), KeepWaiting)
+    assert isinstance(decide(first, {**own, "a:1": status_of(twin, first)}), KeepWaiting)
 
 
 def test_late_node_forms_the_same_cluster() -> None:
     first, second = rules(1), rules(2)
     members = (first.local_info, second.local_info)
     second.join_cluster(cluster_id_of(members), lambda: member_infos(1, 2))
-    assert decide(first, {"a": status_of(second, first)}) == FormCluster(members, second.cluster_id)
+    assert decide(first, {"a:1": status_of(second, first)}) == FormCluster(
+        members, second.cluster_id
+    )
     # This also works if another node in --peers does not reply.
-    assert decide(first, {"a": status_of(second, first), "b": PeerStatus()}) == FormCluster(
+    assert decide(first, {"a:1": status_of(second, first), "b:1": PeerStatus()}) == FormCluster(
         members, second.cluster_id
     )
 
@@ -245,16 +247,17 @@ def test_new_member_waits_for_log_entry() -> None:
     new_node = rules(4)
     members = member_infos(1, 2, 3)
     follower = member_rules(2, members)
-    decision = decide(new_node, {"a": status_of(follower, new_node)})
+    decision = decide(new_node, {"a:1": status_of(follower, new_node)})
     assert isinstance(decision, KeepWaiting)
     assert "kvctl member add localhost:9004" in decision.reasons[0]
     members[4] = info(4, NO_DIRECTORY_ID)
     for is_leader in (False, True):
         assert isinstance(
-            decide(new_node, {"a": status_of(follower, new_node, is_leader=is_leader)}), KeepWaiting
+            decide(new_node, {"a:1": status_of(follower, new_node, is_leader=is_leader)}),
+            KeepWaiting,
         )
     members[4] = new_node.local_info
-    assert isinstance(decide(new_node, {"a": status_of(follower, new_node)}), JoinCluster)
+    assert isinstance(decide(new_node, {"a:1": status_of(follower, new_node)}), JoinCluster)
 
 
 def abort_cases() -> dict[str, tuple[HandshakeRules, dict[str, PeerStatus], str]]:
@@ -270,32 +273,32 @@ def abort_cases() -> dict[str, tuple[HandshakeRules, dict[str, PeerStatus], str]
     return {
         "lost directory": (
             wiped_node,
-            {"a": status_of(member_rules(2, member_infos(1, 2, 3)), wiped_node)},
+            {"a:1": status_of(member_rules(2, member_infos(1, 2, 3)), wiped_node)},
             "kvctl member remove 1",
         ),
         "not a member": (
             first,
-            {"a": status_of(member_rules(2, member_infos(2, 3)), first, is_leader=True)},
+            {"a:1": status_of(member_rules(2, member_infos(2, 3)), first, is_leader=True)},
             "kvctl member add localhost:9001",
         ),
-        "same id": (first, {"a": status_of(duplicate, first)}, "give each node its own --id"),
+        "same id": (first, {"a:1": status_of(duplicate, first)}, "give each node its own --id"),
         "release is too old": (
             first,
-            {"a": status_of(newer_node, first)},
+            {"a:1": status_of(newer_node, first)},
             "supports feature levels 2 to 2, the caller 1 to 1: update the older one",
         ),
         "two clusters": (
             first,
             {
-                "a": status_of(member_rules(2, member_infos(1, 2)), first),
-                "b": status_of(other_member, first),
+                "a:1": status_of(member_rules(2, member_infos(1, 2)), first),
+                "b:1": status_of(other_member, first),
             },
             "different clusters",
         ),
         "id differs from --peers": (
             first,
-            {"a": status_of(rules(2), first)._replace(node_id=3)},
-            "a is node 2, but --peers says it is node 3",
+            {"a:1": status_of(rules(2), first)._replace(node_id=3)},
+            "a:1 is node 2, but --peers says it is node 3",
         ),
     }
 
@@ -324,11 +327,13 @@ class SimulatedCluster:
 
     def forget(self, index: int) -> None:
         """Discard all replies that a node has received, as a restart does."""
-        self.statuses[index] = {str(i): PeerStatus() for i in range(len(self.nodes)) if i != index}
+        self.statuses[index] = {
+            f"{i}:1": PeerStatus() for i in range(len(self.nodes)) if i != index
+        }
 
     def exchange_hello(self, index: int, peer_index: int) -> None:
         if index != peer_index and index not in self.aborted and peer_index not in self.aborted:
-            self.statuses[index][str(peer_index)] = status_of(
+            self.statuses[index][f"{peer_index}:1"] = status_of(
                 self.nodes[peer_index], self.nodes[index]
             )
             self.decide(index)
@@ -336,7 +341,7 @@ class SimulatedCluster:
     def lose(self, index: int, peer_index: int) -> None:
         """Make a peer unreachable, so that its last reply no longer counts."""
         if index != peer_index:
-            self.statuses[index][str(peer_index)] = PeerStatus()
+            self.statuses[index][f"{peer_index}:1"] = PeerStatus()
 
     def restart(self, index: int, _peer_index: int) -> None:
         old_rules = self.nodes[index]
