@@ -39,7 +39,7 @@ from kvstore.kvd.service.local_users import OPEN_WARNING, can_identify_users
 from kvstore.kvd.service.status import STATUS_PAGE
 from rpcgen_py import Address
 from rpcgen_py.errors import RpcError
-from rpcgen_py.lowlevel import RPCBIND_PORT, Rpcbind, bind, parse_universal
+from rpcgen_py.lowlevel import SharedRegistration, bind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -452,11 +452,9 @@ def _report_access(nodes: Sequence[LocalNode], options: StartOptions, report: Re
 def _report_registration(nodes: Sequence[LocalNode], report: Report) -> None:
     """Ask rpcbind for the store, as a C program does, and report the result if rpcbind runs."""
     try:
-        with Rpcbind(Address("tcp", "127.0.0.1", RPCBIND_PORT), timeout=10.0) as rpcbind:
-            address = rpcbind.get_address(kv.KV_V1.program, kv.KV_V1.number, "tcp")
+        port = SharedRegistration(kv.KV_V1).registered_port()
     except RpcError:
         return
-    port = address and parse_universal(address)[1]
     if any(node.port == port for node in nodes):
         if nodes[0].tls("client") is None:
             report('registered with rpcbind: C programs find the cluster at "127.0.0.1"')

@@ -24,7 +24,7 @@ from kvstore.kvd.storage.errors import CorruptionError
 from kvstore.kvd.storage.layout import REMOVED_MARKER
 from kvstore.kvd.storage.vfs import OsVfs
 from rpcgen_py.errors import RpcError
-from rpcgen_py.lowlevel import format_universal_address, local_rpcbind, probe, remove_stale_entry
+from rpcgen_py.lowlevel import SharedRegistration
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     from kvstore.client.results import StatusReply
     from kvstore.kvd.local_cluster.directory import ClusterDirectory, LocalNode
+    from rpcgen_py.lowlevel import RegisteredServer
 
 _TIMEOUT: Final = 60.0
 """Seconds for each change of the members. A promotion waits until the new node has caught up."""
@@ -54,15 +55,17 @@ def clean_up_after(nodes: Iterable[LocalNode]) -> None:
 
 
 def _remove_entries(nodes: Iterable[LocalNode]) -> None:
-    addresses = {f"{host}:{node.port}" for node in nodes for host in ("127.0.0.1", "[::1]")}
-    with suppress(RpcError), local_rpcbind(start=False, timeout=2.0) as rpcbind:
-        for entry in rpcbind.dump():
-            is_store = entry.program == kv.KV_V1.program
-            if is_store and format_universal_address(entry.address) in addresses:
-                state = probe(entry)
-                # A silent server has taken the port. It may be a frozen node of another cluster.
-                if state == "gone" or (state == "silent" and not is_kvd_running()):
-                    remove_stale_entry(rpcbind, entry)
+    endpoints = {(host, node.port) for node in nodes for host in ("127.0.0.1", "::1")}
+
+    def is_stale(server: RegisteredServer) -> bool:
+        if (server.address.host, server.address.port) not in endpoints:
+            return False
+        state = server.probe()
+        # A silent server has taken the port. It may be a frozen node of another cluster.
+        return state == "gone" or (state == "silent" and not is_kvd_running())
+
+    with suppress(RpcError):
+        SharedRegistration(kv.KV_V1).remove_stale(is_stale)
 
 
 def _exit_message(node: LocalNode) -> str:

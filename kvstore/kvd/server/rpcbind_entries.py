@@ -26,19 +26,7 @@ from kvstore.kvd.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.kvd.local_cluster.processes import running_clusters
 from rpcgen_py import TlsOptions, connect, parse_address
 from rpcgen_py.errors import RpcError
-from rpcgen_py.lowlevel import (
-    CHECK_INTERVAL,
-    STOPPING_ERRORS,
-    SYSTEM_RPCBINDS,
-    already_registered_error,
-    format_universal_address,
-    local_rpcbind,
-    missing_entries,
-    probe,
-    remove_stale_entry,
-    services_of,
-    unregister,
-)
+from rpcgen_py.lowlevel import SharedRegistration
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
@@ -48,13 +36,14 @@ if TYPE_CHECKING:
     from kvstore.kvd.server.logs import StatusOutput
     from kvstore.kvd.server.options import KvdOptions
     from rpcgen_py import Address, Service
+    from rpcgen_py.lowlevel import RegisteredServer
 
 log = logging.getLogger(__name__)
 
 _STAYS_OUT: Final = "another cluster was registered, and may return; a restart registers this node"
 
 _TIMEOUT: Final = 2.0
-"""Seconds to wait for a reply of rpcbind."""
+"""Seconds to wait for another node to name its cluster."""
 
 
 def create_entries(
@@ -82,13 +71,12 @@ class RpcbindEntries:
 
     def __init__(self, addresses: Iterable[Address], tls: TlsOptions | None = None) -> None:
         self._tls = tls
-        self._services = services_of([kv.KV_V1], addresses)
+        self._registration = SharedRegistration(kv.KV_V1, addresses)
         self._cluster_id = 0
         self._stays_out = False
-        self._member_entries: set[Service] = set()  # a removed member keeps its own until it exits
-        self._is_private = False  # the user's own portmapper stands in for rpcbind
+        self._members: set[RegisteredServer] = set()  # a removed one has its entry until it exits
         self._problem = ""  # that of the last check, which was reported already
-        self._real_entry: Service | None = None  # saves reading all of /proc in each check
+        self._real_server: RegisteredServer | None = None  # saves reading /proc in each check
 
     @asynccontextmanager
     async def kept(self, engine: NodeView, output: StatusOutput) -> AsyncIterator[None]:
@@ -106,18 +94,14 @@ class RpcbindEntries:
     async def remove(self) -> None:
         """Remove the entries that have this node's address."""
         try:
-            await asyncio.to_thread(self._unregister)
+            await asyncio.to_thread(self._registration.withdraw)
         except (RpcError, OSError) as error:
             log.warning("cannot remove this node from rpcbind: %s", error)
-
-    def _unregister(self) -> None:
-        with suppress(*STOPPING_ERRORS), local_rpcbind(start=False, timeout=_TIMEOUT) as rpcbind:
-            unregister(rpcbind, self._services)
 
     async def _keep(self, engine: NodeView, stopped: asyncio.Event) -> None:
         while not stopped.is_set():
             try:
-                await asyncio.wait_for(stopped.wait(), CHECK_INTERVAL)
+                await asyncio.wait_for(stopped.wait(), SharedRegistration.CHECK_INTERVAL)
             except TimeoutError:
                 await self._check(engine, partial(log.info, "%s"), partial(log.warning, "%s"))
 
@@ -133,7 +117,7 @@ class RpcbindEntries:
             previous_problem, self._problem = self._problem, str(error)
             if self._problem == previous_problem:
                 return
-            if not isinstance(error, STOPPING_ERRORS):
+            if not isinstance(error, SharedRegistration.STOPPING_ERRORS):
                 warn(f"not registered with rpcbind: {error}; clients must name the port")
             else:  # most hosts do not run rpcbind, and kvctl does not need it
                 log.info("not registered with rpcbind: %s", error)
@@ -141,7 +125,7 @@ class RpcbindEntries:
         self._problem = ""
         if has_registered:
             version = kv.KV_V1
-            name = "a private portmapper" if self._is_private else "rpcbind"
+            name = "a private portmapper" if self._registration.is_private else "rpcbind"
             program = f"program {version.program:#x}, version {version.number}"
             inform(f"registered with {name}: {program}")
 
@@ -151,68 +135,56 @@ class RpcbindEntries:
         `peers` are the addresses of the other members. Raises `AlreadyRegisteredError` if a server
         outside the cluster has an entry, and another `RpcError` if it had one, or if rpcbind fails.
         """
-        with local_rpcbind(start=False, timeout=_TIMEOUT) as rpcbind:
-            self._is_private = rpcbind.address not in SYSTEM_RPCBINDS
-            vacancies = self._find_vacancies(missing_entries(rpcbind, self._services), peers)
-            if vacancies and self._stays_out:
-                raise RpcError(_STAYS_OUT)
-            has_registered = False
-            for service, stale_entry in vacancies.items():
-                if stale_entry is not None:
-                    remove_stale_entry(rpcbind, stale_entry)
-                if rpcbind.set(service):
-                    has_registered = True
-                elif rpcbind.supports_transport(service.netid):
-                    break  # another node was faster, and gets the other entries, too
-            return has_registered
+        return self._registration.take_over(partial(self._find_vacancies, peers))
 
     def _find_vacancies(
-        self, missing: Mapping[Service, Service | None], peers: Collection[str]
-    ) -> dict[Service, Service | None]:
-        """Return the missing services that this node may register, with the entries to replace."""
-        vacancies: dict[Service, Service | None] = {}
-        states: dict[str, str] = {}  # by port, since a server has an entry for each transport
-        self._member_entries.intersection_update(missing.values())
-        for service, entry in missing.items():
-            if entry is None:
-                vacancies[service] = None
+        self, peers: Collection[str], missing: Mapping[Service, RegisteredServer | None]
+    ) -> list[Service]:
+        """Return the missing services that this node may register."""
+        vacancies = []
+        states: dict[str | int, str] = {}  # by port, since a server has an entry for each transport
+        self._members.intersection_update(missing.values())
+        for service, server in missing.items():
+            if server is None:
+                vacancies.append(service)
                 continue
-            address = format_universal_address(entry.address)
-            port = address.rpartition(":")[2]
-            state = states[port] = states.get(port) or probe(entry)
-            is_member = entry in self._member_entries or any(_may_be(address, p) for p in peers)
-            if not is_member and state == "alive" and entry != self._real_entry:
-                # Nodes that keep their data in one etcd don't know each other's addresses.
-                is_member = entry.netid != "local" and self._serves_our_cluster(address)
+            port = server.address.path or server.address.port
+            state = states[port] = states.get(port) or server.probe()
+            is_member = self._is_member(server, peers, is_alive=state == "alive")
             if is_member:
-                self._member_entries.add(entry)
+                self._members.add(server)
             if is_member and state == "alive":
                 self._stays_out = False
-            elif is_member or self._may_replace(entry, is_gone=state == "gone"):
-                vacancies[service] = entry
-            elif entry.netid != "local":  # a path does not tell whether it is a member's
+            elif is_member or self._may_replace(server, is_gone=state == "gone"):
+                vacancies.append(service)
+            elif not server.address.path:  # a path does not tell whether it is a member's
                 self._stays_out = True
-                raise already_registered_error(entry, "that server is not a member of this cluster")
+                raise server.conflict_error("that server is not a member of this cluster")
+        if vacancies and self._stays_out:
+            raise RpcError(_STAYS_OUT)
         return vacancies
 
-    def _serves_our_cluster(self, address: str) -> bool:
-        """Ask the node at `HOST:PORT` for its cluster. Return False if it doesn't tell."""
-        with (
-            suppress(RpcError, ValueError),
-            connect(f"tcp://{address}", timeout=_TIMEOUT, tls=self._tls) as node,
-        ):
-            return node.call(admin.ADMIN_V1.ADMIN_CHALLENGE, b"").cluster_id == self._cluster_id
+    def _is_member(self, server: RegisteredServer, peers: Iterable[str], *, is_alive: bool) -> bool:
+        """Return whether a server is known to belong to this cluster, or says so when asked."""
+        if server in self._members or any(_may_be(server.address, peer) for peer in peers):
+            return True
+        if is_alive and server != self._real_server and not server.address.path:
+            # Nodes that keep their data in one etcd don't know each other's addresses.
+            with (
+                suppress(RpcError, ValueError),
+                connect(server.address, timeout=_TIMEOUT, tls=self._tls) as node,
+            ):
+                return node.call(admin.ADMIN_V1.ADMIN_CHALLENGE, b"").cluster_id == self._cluster_id
         return False
 
-    def _may_replace(self, entry: Service, /, *, is_gone: bool) -> bool:
+    def _may_replace(self, server: RegisteredServer, /, *, is_gone: bool) -> bool:
         """Return whether to replace the entry of a server outside the cluster."""
-        if is_gone or entry == self._real_entry or entry.netid == "local":
+        if is_gone or server == self._real_server or server.address.path:
             return is_gone
-        address = format_universal_address(entry.address)
         for ports in running_clusters().values():
-            if any(_may_be(address, f"localhost:{port}") for port in ports.values()):
+            if any(_may_be(server.address, f"localhost:{port}") for port in ports.values()):
                 return True
-        self._real_entry = entry
+        self._real_server = server
         return False
 
 
@@ -229,12 +201,12 @@ class _LocalClusterEntries(RpcbindEntries):
 
     def _take_over(self, peers: Collection[str]) -> bool:
         if os.path.lexists(self._marker):
-            self._unregister()  # the other cluster may not use all of our transports
+            self._registration.withdraw()  # the other cluster may not use all of our transports
             self._stays_out = False  # the file alone decides, so that the user can delete it
             return False
         return super()._take_over((*peers, *self._peers))
 
-    def _may_replace(self, _entry: Service, /, *, is_gone: bool) -> bool:
+    def _may_replace(self, _server: RegisteredServer, /, *, is_gone: bool) -> bool:
         try:
             self._marker.touch()
         except OSError:  # at least this node stays out
@@ -242,21 +214,22 @@ class _LocalClusterEntries(RpcbindEntries):
         return False  # a server that is gone may be restarting
 
 
-def _may_be(registered: str, advertised: str) -> bool:
-    """Return whether two addresses, each `HOST:PORT`, may be those of one server.
+def _may_be(registered: Address, advertised: str) -> bool:
+    """Return whether a registered address and a node's `HOST:PORT` may be those of one server.
 
     Host names are not resolved, since that can take long, so only their ports are compared.
     """
-    (host, _, port), (other_host, _, other_port) = (
-        address.rpartition(":") for address in (registered, advertised)
-    )
-    if port != other_port:
+    try:
+        other = parse_address(advertised)
+    except ValueError:  # the member's address is not known
+        return False
+    if registered.port != other.port:
         return False
     try:
-        ip = ip_address(host.strip("[]"))
-        if ip.is_unspecified or other_host == "localhost":
+        ip = ip_address(registered.host)
+        if ip.is_unspecified or other.host == "localhost":
             return ip.is_unspecified or str(ip) in {"127.0.0.1", "::1"}
-        other_ip = ip_address(other_host.strip("[]"))
+        other_ip = ip_address(other.host)
     except ValueError:
         return True
     return ip == other_ip or ip.version != other_ip.version
