@@ -270,9 +270,6 @@ class GssContexts:
         self.get: Final = self._contexts.get
         """Return the context for a handle, or None if there is none."""
 
-    def __len__(self) -> int:
-        return len(self._contexts)
-
     def add(self, handle: bytes, context: ServerContext) -> None:
         """Store a context."""
         with self._lock:
