@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 Part: TypeAlias = ir.Program | ir.Version | ir.Procedure
 
+_TYPES: Final = (ir.Enum, ir.Struct, ir.Union, ir.Typedef, ir.External)
+
 _MAX_NAMES: Final = 20
 """Maximum number of names to list in an error message."""
 
@@ -108,7 +110,7 @@ def find_type(unit: ir.Unit, name: str) -> ir.Ref:
 
     Raises `LookupError` if there is none. The message lists the types.
     """
-    ref = _find_type_or_none(unit, name)
+    ref = _find_definition(unit, name, _TYPES)
     if ref is not None:
         return ref
     names = type_names(unit)
@@ -117,10 +119,10 @@ def find_type(unit: ir.Unit, name: str) -> ir.Ref:
     raise LookupError(f"{name}: no such type{_suggest(name, names)}; there are {_join(names)}")
 
 
-def _find_type_or_none(unit: ir.Unit, name: str) -> ir.Ref | None:
+def _find_definition(unit: ir.Unit, name: str, kinds: tuple[type, ...]) -> ir.Ref | None:
     for module in (*unit.inputs, *unit.modules):
         for definition in unit.modules[module].definitions:
-            if definition.name == name and _is_type(definition):
+            if definition.name == name and isinstance(definition, kinds):
                 return ir.Ref(module, name)
     return None
 
@@ -130,7 +132,7 @@ def find_type_or_procedure(unit: ir.Unit, name: str) -> ir.Ref | QualifiedProced
 
     Raises `LookupError` if there is no match or more than one. The message lists the candidates.
     """
-    ref = _find_type_or_none(unit, name)
+    ref = _find_definition(unit, name, _TYPES)
     if ref is not None:
         return ref
     if _find_matches(unit, name):
@@ -147,10 +149,9 @@ def find_program_or_type(unit: ir.Unit, name: str) -> ir.Ref:
 
     Raises `LookupError` if there is none. The message lists the programs and types.
     """
-    for module in (*unit.inputs, *unit.modules):
-        for definition in unit.modules[module].definitions:
-            if definition.name == name and not isinstance(definition, ir.Const):
-                return ir.Ref(module, name)
+    ref = _find_definition(unit, name, (*_TYPES, ir.Program))
+    if ref is not None:
+        return ref
     programs = list(dict.fromkeys(procedure.program.name for procedure in procedures(unit)))
     types = type_names(unit)
     raise LookupError(
@@ -165,12 +166,8 @@ def type_names(unit: ir.Unit) -> list[str]:
         definition.name
         for module in unit.inputs
         for definition in unit.modules[module].definitions
-        if _is_type(definition)
+        if isinstance(definition, _TYPES)
     ]
-
-
-def _is_type(definition: ir.Definition) -> bool:
-    return not isinstance(definition, ir.Const | ir.Program)
 
 
 _INTEGERS = {8: "char", 16: "short", 32: "int", 64: "hyper"}
