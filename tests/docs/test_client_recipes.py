@@ -38,7 +38,7 @@ def print(*values):
 """Makes a program wait for `resume` after each line of its output."""
 
 
-def recipe(heading: str, name: str = "client") -> str:
+def recipe(heading: str, name: str = "recipes") -> str:
     (program,) = blocks(section(page(name), heading), "python")
     return program
 
@@ -88,7 +88,7 @@ def kill(process: Process, store: kvstore.Store, item: kvstore.Item | None) -> N
 def test_configuration_file_follows_its_key(tmp_path: Path) -> None:
     file, node = tmp_path / "web/web.conf", Kvd(tmp_path / "node")
     file.parent.mkdir()
-    program = recipe("### Configuration file").replace("/etc/web", str(file.parent))
+    program = recipe("## Configuration file").replace("/etc/web", str(file.parent))
     program = program.replace("localhost:9001", node.server).replace("systemctl", "echo")
     with started(FORKED_PYTHON, "-c", program) as process:
         for value in "first", "second", "":  # the node is down at the start, and in between
@@ -104,7 +104,7 @@ def test_configuration_file_follows_its_key(tmp_path: Path) -> None:
 
 
 def test_work_queue_loses_no_job(store: kvstore.Store, start: Start) -> None:
-    program = PAUSING_PRINT + recipe("### Work queues").partition("\nwith kvstore")[0]
+    program = PAUSING_PRINT + recipe("## Work queues").partition("\nwith kvstore")[0]
     program += '\nwith kvstore.connect("localhost:9001") as store: work(store, print)'
     store.put("jobs/user-17", "first")
     killed = start(program)
@@ -125,7 +125,7 @@ def test_work_queue_loses_no_job(store: kvstore.Store, start: Start) -> None:
 
 
 @pytest.mark.parametrize(
-    ("heading", "name"), [("### Mutual exclusion", "report"), ("### Leader election", "scheduler")]
+    ("heading", "name"), [("## Mutual exclusion", "report"), ("## Leader election", "scheduler")]
 )
 def test_second_process_takes_over(
     store: kvstore.Store, start: Start, heading: str, name: str
@@ -142,7 +142,7 @@ def test_second_process_takes_over(
 
 
 def test_deposed_leader_campaigns_again(store: kvstore.Store, start: Start) -> None:
-    program = re.sub(r"print\(.*", "time.sleep(0.01)", recipe("### Leader election"))
+    program = re.sub(r"print\(.*", "time.sleep(0.01)", recipe("## Leader election"))
     start(re.sub(r" +break.*", "", program))  # as the page says
     leaders = store.election("scheduler").observe()
     store.lease_revoke(next(leaders).lease)
@@ -154,11 +154,11 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
     """The outage outlasts each default timeout, and every program calls the store in its work."""
     write = 'store.put("{}", "yes"); time.sleep(0.1)'
     programs = {
-        "follower": recipe("### Live configuration").replace(
+        "follower": recipe("## Live configuration").replace(
             "print(config)", "if config.get(b'settings/outage'): " + write.format("follower")
         ),
-        "leader": re.sub(r'print\("work.*', write.format("leader"), recipe("### Leader election")),
-        "registered": re.sub(r"print\(.*", "input()", recipe("### Service registration")).replace(
+        "leader": re.sub(r'print\("work.*', write.format("leader"), recipe("## Leader election")),
+        "registered": re.sub(r"print\(.*", "input()", recipe("## Service registration")).replace(
             "services/web/host-a", "registered"
         ),
         "worker": WORKER.read_text().replace("    do_job(job)", "    " + write.format("worker")),
@@ -191,7 +191,7 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
 
 
 def test_registration_lasts_as_long_as_its_process(store: kvstore.Store, start: Start) -> None:
-    program = PAUSING_PRINT + recipe("### Service registration")
+    program = PAUSING_PRINT + recipe("## Service registration")
     keys = [b"services/web/" + key[:8000] for key in AWKWARD_KEYS]
     processes = [start(program.replace('"services/web/host-a"', repr(key))) for key in keys]
     for process in processes:
@@ -218,7 +218,7 @@ def run_until_killed(start: Start, program: str) -> list[str]:
     return lines
 
 
-@pytest.mark.parametrize("where", [("### Counters", "client"), ("## Counters", "redis")])
+@pytest.mark.parametrize("where", [("## Counters", "recipes"), ("## Counters", "redis")])
 def test_counter_loses_no_increment(
     store: kvstore.Store, start: Start, where: tuple[str, str]
 ) -> None:
@@ -231,7 +231,7 @@ def test_transfer_is_atomic(store: kvstore.Store, start: Start) -> None:
     source, target = AWKWARD_KEYS[1:]
     store.put(source, "10")
     store.put(target, "0")
-    program = re.sub(r".*store\.put.*\n", "", recipe("### Multi-key updates"))
+    program = re.sub(r".*store\.put.*\n", "", recipe("## Multi-key updates"))
     keys = f"[{source!r}, {target!r}]"
     lines = run_until_killed(start, program.replace('["accounts/a", "accounts/b"]', keys))
     balances = [int(item.value) for item in store.range(prefix="")]
@@ -242,7 +242,7 @@ def test_transfer_is_atomic(store: kvstore.Store, start: Start) -> None:
 def test_live_configuration_outlasts_its_node(
     node: Kvd, store: kvstore.Store, start: Start
 ) -> None:
-    program = re.sub(r" +break.*", "", recipe("### Live configuration"))  # as the page says
+    program = re.sub(r" +break.*", "", recipe("## Live configuration"))  # as the page says
     follower = start(PAUSING_PRINT + program)
     config = {b"settings/colour": "red"}
     assert first_line(follower.stdout) == str(config)
@@ -274,7 +274,7 @@ while True:
 def test_feature_flags_outlast_their_node(node: Kvd, store: kvstore.Store, start: Start) -> None:
     store.put("flags/new-design", "on")
     store.put("flags/payments", b"\xff")
-    worker = start(recipe("### Feature flags").replace('print(flags["payments"])', WEB_WORKER))
+    worker = start(recipe("## Feature flags").replace('print(flags["payments"])', WEB_WORKER))
 
     def request() -> str:
         resume(worker)

@@ -138,7 +138,7 @@ def test_deleting_by_pattern(node: Kvd, tmp_path: Path) -> None:
 
 # ---------------------------------------------------------------------- cron
 
-CRON = section(page("client"), "### Cron jobs on several hosts")
+CRON = section(page("recipes"), "## Cron jobs on several hosts")
 
 DATE = f'#!/bin/sh\nexec {shutil.which("date")} -d "$(cat now)" "$@"\n'
 
