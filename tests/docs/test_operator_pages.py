@@ -145,9 +145,10 @@ def start_node(terminal: Terminal, node: int, host: str) -> None:
 def test_replace_dead_host(hosts: ServiceHosts) -> None:
     """Replace a host that has lost everything, and then one that has lost its data directory."""
     host1, host3 = hosts.terminals["host1"], hosts.terminals["host3"]
-    copy, remove, add, options, _, promote, compare, change, restart = steps(
+    copy, remove, add, promote, compare, change, restart = steps(
         section(page("first-cluster"), "## Replace a failed host")
     )
+    *_, options, _, _ = steps(section(page("first-cluster"), ADD_A_HOST))
     output_of(host1, "echo --log-level=INFO | sudo tee -a /etc/sunrpc-kv/kvd.options")
     directories = "/etc/sunrpc-kv /var/lib/sunrpc-kv /etc/systemd/system/kvd.service"
     output_of(host3, f"systemctl stop kvd; userdel --force sunrpc-kv; rm -r {directories} ~/*")
