@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -102,6 +103,28 @@ def test_silent_cluster_raises_deadline_error(cluster: Cluster, connect: Connect
         assert excinfo.value.may_have_executed
         for node in cluster.nodes:
             node.faults.clear()
+
+
+@pytest.mark.parametrize(
+    ("keys", "kept"),
+    [
+        ({"key": "b"}, "a b b1 c"),
+        ({"prefix": "b"}, "a c"),
+        ({"start": "b", "end": "b1"}, "a b1 c"),
+        ({"start": "b1"}, "a b"),
+    ],
+)
+def test_delete_in_steps_stays_in_its_range(
+    cluster: Cluster, connect: Connect, keys: dict[str, str], kept: str
+) -> None:
+    with connect(cluster.servers) as store:
+        for key in ("a", "b", "b1", "c"):
+            store.put(key, "v")
+        cluster.nodes[0].faults.append("too_large")
+        with pytest.raises(errors.SizeLimitError) if "key" in keys else nullcontext():
+            store.delete(**keys)  # a single key can't be split
+        assert not cluster.nodes[0].faults
+        assert [item.key.decode() for item in store.range(prefix="")] == kept.split()
 
 
 def test_change_without_session_is_not_retried(cluster: Cluster, connect: Connect) -> None:
