@@ -32,10 +32,10 @@ from kvstore.kvd.mvcc.command_results import ErrorResult, RequestError, TxnDone
 from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY
 from kvstore.kvd.mvcc.log_commands import NOTHING, replace_policy
 from kvstore.kvd.service import procedures
-from kvstore.kvd.service.forwarding import AUTHORIZED
+from kvstore.kvd.service.forwarding import AUTHORIZED, ask_member
 from kvstore.kvd.service.policy import PROVED, caller_of, is_operator, log_denial, parse_policy
 from kvstore.kvd.service.requests import RequestTracker, check_request, reply_header, to_kv_error
-from rpcgen_py.errors import AuthError, AuthStat, RpcError, XdrError
+from rpcgen_py.errors import AuthError, AuthStat
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -373,13 +373,10 @@ class ClusterOperations:
             if not member.reachable:
                 return True
             arg = admin.admin_call(header)
-            try:
-                reply = await self._forwarder.query_member(
-                    member.id, procedures.POLICY_GET, arg, seconds
-                )
-            except (RpcError, XdrError):
-                return True
-            return bool(reply.result.code != kv.KV_OK)
+            reply = await ask_member(
+                self._forwarder, member.id, procedures.POLICY_GET, arg, seconds
+            )
+            return reply is None
 
         peers = [member for member in self._node.members() if member.id != self._node.node_id]
         results = await asyncio.gather(*map(is_behind, peers))

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from kvstore.kvd.engine.cluster.peers.calls import MemberCalls
     from kvstore.kvd.engine.cluster.peers.interfaces import ForwardedReply
     from kvstore.kvd.engine.interface import Engine
-    from kvstore.kvd.service.procedures import Args, ProcedureSpec, Reply
+    from kvstore.kvd.service.procedures import AnySpec, Args, ProcedureSpec, Reply
     from kvstore.kvd.service.requests import Request
     from rpcgen_py.lowlevel import Handler
 
@@ -254,6 +254,19 @@ class LeaderForwarder:
             else:
                 continue
             self._on_results(call, error if abandon() else NotSentError(str(error)))
+
+
+async def ask_member(
+    forwarder: LeaderForwarder | None, node_id: int, spec: AnySpec, arg: Any, seconds: float
+) -> Any:
+    """Return a member's reply, or None if the call fails in any way or there is no forwarder."""
+    if forwarder is None:
+        return None
+    try:
+        reply = await forwarder.query_member(node_id, spec, arg, seconds)
+    except (RpcError, XdrError):
+        return None
+    return reply if reply.result.code == kv.KV_OK else None
 
 
 def _unpack_reply(call: _ForwardedCall, results: bytes) -> Any:

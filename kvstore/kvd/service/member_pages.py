@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from kvstore._generated import kv
+from kvstore.kvd.service.forwarding import ask_member
 from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.procedures import STATUS
 from kvstore.kvd.service.status import STATUS_PAGE
-from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
     from kvstore.kvd.engine.interface import NodeView
@@ -54,20 +54,12 @@ class MemberPages:
 
     async def look_up(self, node_id: int) -> str:
         """Return the address that another member reports, or else its last known one, or ""."""
-        if (status := await self._query_status(node_id)) is not None:
+        # With `hops=1`, the member replies itself instead of forwarding the call.
+        arg = kv.kv_status_args(replace(HEADER, hops=1))
+        if reply := await ask_member(self._forwarder, node_id, STATUS, arg, _MEMBER_TIMEOUT):
+            status = reply.result.ok
             page = {field.name: field.value for field in status.properties}.get(STATUS_PAGE, "")
             if page or status.uptime_ms > _START_MS:
                 self._pages[node_id] = page
                 self._answered.add(node_id)
         return self._pages.get(node_id, "")
-
-    async def _query_status(self, node_id: int) -> kv.kv_status_ok | None:
-        if self._forwarder is None:
-            return None
-        # With `hops=1`, the member replies itself instead of forwarding the call.
-        arg = kv.kv_status_args(replace(HEADER, hops=1))
-        try:
-            reply = await self._forwarder.query_member(node_id, STATUS, arg, _MEMBER_TIMEOUT)
-        except (RpcError, XdrError):
-            return None
-        return reply.result.ok if isinstance(reply.result, kv.kv_status_result_KV_OK) else None

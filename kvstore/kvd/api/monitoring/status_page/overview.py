@@ -17,6 +17,7 @@ from kvstore._generated import admin, kv
 from kvstore.kvd.engine.addresses import is_loopback
 from kvstore.kvd.engine.memory import resident_bytes
 from kvstore.kvd.engine.results import MemberView, ReplicaStatus, spare_voters
+from kvstore.kvd.service.forwarding import ask_member
 from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.json_fields import ROLES
 from kvstore.kvd.service.procedures import MEMBER_LIST, STATUS
@@ -28,7 +29,6 @@ from kvstore.kvd.service.status import (
     package_version,
 )
 from rpcgen_py import parse_address
-from rpcgen_py.errors import RpcError, XdrError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -212,13 +212,9 @@ class LeaderView:
     async def _call(self, spec: AnySpec, arg: Any) -> Any:
         """Call the leader. Return its reply, or None if the call fails or this node leads."""
         leader = self._engine.leader
-        if self._forwarder is None or leader is None or self._engine.is_leader:
+        if leader is None or self._engine.is_leader:
             return None
-        try:
-            reply = await self._forwarder.query_member(leader.node, spec, arg, LEADER_TIMEOUT)
-        except (RpcError, XdrError):
-            return None
-        return reply if reply.result.code == kv.KV_OK else None
+        return await ask_member(self._forwarder, leader.node, spec, arg, LEADER_TIMEOUT)
 
 
 def _usable_address(page: str, leader: str) -> str:
