@@ -11,7 +11,7 @@ import random
 from bisect import bisect_left
 from collections import defaultdict
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore._generated import kv
 from kvstore.item import quote_key
@@ -227,14 +227,6 @@ class Latencies(Histogram):
         self.codes[code] += 1
 
 
-class ReplyCount(NamedTuple):
-    """The number of calls of one procedure that had one result code."""
-
-    procedure: str
-    code: str
-    calls: int
-
-
 class RequestTracker:
     """Counts requests, with their latencies and result codes, since the node started.
 
@@ -312,11 +304,11 @@ class RequestTracker:
                 extra=fields,
             )
 
-    def reply_counts(self) -> Iterator[ReplyCount]:
-        """Yield the number of replies by procedure and result code."""
+    def reply_counts(self) -> Iterator[tuple[str, str, int]]:
+        """Yield each procedure and result code, with its number of replies."""
         for procedure, latencies in sorted(self.latencies.items()):
             for code, count in sorted(latencies.codes.items()):
-                yield ReplyCount(procedure, CODE_NAMES.get(code, str(code)), count)
+                yield procedure, CODE_NAMES.get(code, str(code)), count
 
 
 class SlowRequests:

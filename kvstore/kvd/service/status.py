@@ -8,12 +8,12 @@ pause, as in `vmstat`.
 from __future__ import annotations
 
 import os
-from collections import deque
+from collections import Counter, deque
 from functools import cache
 from itertools import starmap
 from operator import sub
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from kvstore._generated import kv
 from kvstore.hotcache.segments import unsupported_reason
@@ -48,13 +48,8 @@ _NO_FAILURES: Final = frozenset({kv.KV_OK, kv.KV_NOT_FOUND, kv.KV_NOT_LEADER})
 """Result codes that are not failures. With KV_NOT_LEADER, the client calls the leader."""
 
 
-class MetricValue(NamedTuple):
-    """The value of a metric. `description` is its help text."""
-
-    name: str
-    description: str
-    value: float
-
+MetricValue: TypeAlias = tuple[str, str, float]
+"""The name of a metric, its help text and its value."""
 
 _CACHE_COUNTERS: Final = {
     "hits": "Reads from shared memory that found their key, as reported by the readers.",
@@ -176,19 +171,13 @@ class StatusReport:
 
     def totals(self) -> Iterator[MetricValue]:
         """Yield the counters, which only increase while the node runs."""
-        yield MetricValue(
-            "fast_gets",
-            "Gets on the fast path, which are not decoded.",
-            self._requests.fast_gets,
-        )
+        yield "fast_gets", "Gets on the fast path, which are not decoded.", self._requests.fast_gets
         if self._forwarder is not None:
-            yield MetricValue(
-                "forwarded", "Calls forwarded to the leader.", self._forwarder.forwarded
-            )
+            yield "forwarded", "Calls forwarded to the leader.", self._forwarder.forwarded
         cache = self.cache_stats()
         if cache is not None:
             for name, description in _CACHE_COUNTERS.items():
-                yield MetricValue(f"cache_{name}", description, getattr(cache, name))
+                yield f"cache_{name}", description, getattr(cache, name)
 
     def gauges(self, *, is_serving: bool = True) -> Iterator[MetricValue]:
         """Yield the gauges, which can increase and decrease.
@@ -196,47 +185,45 @@ class StatusReport:
         A node that has left its cluster is not serving. It has no leader, and only a few gauges.
         """
         engine = self._engine
-        yield MetricValue(
-            "requests_under_way", "Calls without a reply yet.", self._requests.under_way
-        )
-        yield MetricValue("watches", "Watches that are waiting for events.", self._watches.count)
-        yield MetricValue("term", "Term of the node.", engine.term)
+        yield "requests_under_way", "Calls without a reply yet.", self._requests.under_way
+        yield "watches", "Watches that are waiting for events.", self._watches.count
+        yield "term", "Term of the node.", engine.term
         has_leader = is_serving and engine.leader is not None
-        yield MetricValue("has_leader", "1 if the node knows a leader.", has_leader)
-        yield MetricValue("revision", "Newest revision on the node.", engine.state_machine.revision)
+        yield "has_leader", "1 if the node knows a leader.", has_leader
+        yield "revision", "Newest revision on the node.", engine.state_machine.revision
         oldest = engine.state_machine.compacted_revision
-        yield MetricValue("compacted_revision", "Oldest revision that can be read.", oldest)
+        yield "compacted_revision", "Oldest revision that can be read.", oldest
         if not is_serving:
             return
         if self._forwarder is not None:
             waiting = self._forwarder.pending
-            yield MetricValue("forwarded_waiting", "Forwarded calls without a reply yet.", waiting)
+            yield "forwarded_waiting", "Forwarded calls without a reply yet.", waiting
         cache = self.cache_stats()
         if cache is not None:
-            yield MetricValue("cache_slots", "Entries that fit into the cache.", cache.slots)
-            yield MetricValue("cache_entries", "Cached keys, present or absent.", cache.entries)
+            yield "cache_slots", "Entries that fit into the cache.", cache.slots
+            yield "cache_entries", "Cached keys, present or absent.", cache.entries
         if self.certificates:
-            yield MetricValue(
+            yield (
                 "certificate_expiration_timestamp_seconds",
                 "Time at which the node's certificate expires, in seconds since 1970.",
                 min(contexts.status()[0] for contexts in self.certificates),
             )
         status = engine.status()
-        yield MetricValue(
+        yield (
             "data_bytes",
             "Size of all keys and values, including past revisions.",
             status.data_bytes,
         )
-        yield MetricValue("uptime_seconds", "Seconds since the node began to serve.", status.uptime)
+        yield "uptime_seconds", "Seconds since the node began to serve.", status.uptime
         if isinstance(status, ReplicaStatus):
-            yield from starmap(MetricValue, self._replica_gauges(status))
+            yield from self._replica_gauges(status)
 
     def cache_stats(self) -> CacheStats | None:
         """Return the statistics of the shared memory, or None if there is none."""
         segment = self._engine.segment
         return None if segment is None else segment.publisher.stats()
 
-    def _replica_gauges(self, status: ReplicaStatus) -> Iterator[tuple[str, str, float]]:
+    def _replica_gauges(self, status: ReplicaStatus) -> Iterator[MetricValue]:
         engine = self._engine
         yield "is_leader", "1 if the node is the leader.", engine.is_leader
         yield "disk_free_bytes", "Free space for the data directory.", status.free_bytes
@@ -257,9 +244,9 @@ class StatusReport:
         yield "proposals_waiting", "Changes that are not in a batch yet.", status.pending_proposals
 
     def _counters(self) -> Iterator[tuple[str, int]]:
-        for metric in (*self.totals(), *self.gauges()):
-            if metric.name not in _STATUS_FIELDS:
-                yield metric.name, int(metric.value)
+        for name, _, value in (*self.totals(), *self.gauges()):
+            if name not in _STATUS_FIELDS:
+                yield name, int(value)
         total = self.recent.update().total
         yield "calls_per_second", round(total.per_second)
         if total.median is not None and total.p99 is not None:
@@ -269,9 +256,9 @@ class StatusReport:
         for procedure, latencies in self._requests.latencies.items():
             name = procedure.removeprefix("KV_").lower()
             yield f"calls_{name}", latencies.count
-        codes: dict[str, int] = {}
-        for reply in self._requests.reply_counts():
-            codes[reply.code] = codes.get(reply.code, 0) + reply.calls
+        codes = Counter[str]()
+        for _, code, calls in self._requests.reply_counts():
+            codes[code] += calls
         for code, count in sorted(codes.items()):
             yield f"answers_{code}", count
 

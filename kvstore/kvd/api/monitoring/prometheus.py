@@ -80,8 +80,8 @@ class NodeMetrics(Collector):
         replies = CounterMetricFamily(
             "kvd_requests", "Calls answered, by procedure and code.", labels=("procedure", "code")
         )
-        for reply in requests.reply_counts():
-            replies.add_metric((reply.procedure, reply.code), reply.calls)
+        for procedure, code, calls in requests.reply_counts():
+            replies.add_metric((procedure, code), calls)
         yield replies
         seconds = HistogramMetricFamily(
             "kvd_request_seconds",

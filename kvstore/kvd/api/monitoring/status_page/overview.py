@@ -84,7 +84,7 @@ class Overview:
         writes_per_second = self._write_rate.update(newest_revision)
         leader_page = await self._leader.page()
         lags = self._progress.update(members)
-        gauges = {gauge.name: gauge.value for gauge in report.gauges()}
+        gauges = {name: value for name, _, value in report.gauges()}
         cache, status = report.cache_stats(), engine.status()
         replica = status if isinstance(status, ReplicaStatus) else None
         addresses = {member.node.id: member.node.address for member in report.members()}
