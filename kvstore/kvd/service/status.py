@@ -105,11 +105,11 @@ class StatusReport:
         `policy_revision` is the revision of the current policy, or 0 if there is none.
         """
         engine = self._engine
-        status = engine.status()
+        status, leader = engine.status(), engine.leader
         replica = status if isinstance(status, ReplicaStatus) else None
         return kv.kv_status_ok(
             role=replica.role if replica else kv.KV_LEADER,  # with etcd, every node makes changes
-            leader=self._leader(),
+            leader=self._node(leader.node, leader.address) if leader else kv.kv_node(0, address=""),
             commit_index=replica.commit_index if replica else 0,
             first_index=replica.first_index if replica else 0,
             last_index=replica.last_index if replica else 0,
@@ -149,25 +149,15 @@ class StatusReport:
 
     def members(self) -> Iterator[kv.kv_member]:
         """Yield the members in the order of their ids."""
-        engine = self._engine
-        for member in engine.members()[: kv.KV_NODES_MAX]:
-            address = member.address
-            if member.id == engine.node_id:
-                address = address or self._address
-            yield kv.kv_member(
-                node=kv.kv_node(id=member.id, address=address),
-                voter=member.voter,
-                reachable=member.reachable,
-            )
+        for member in self._engine.members()[: kv.KV_NODES_MAX]:
+            node = self._node(member.id, member.address)
+            yield kv.kv_member(node, voter=member.voter, reachable=member.reachable)
 
-    def _leader(self) -> kv.kv_node:
-        leader = self._engine.leader
-        if leader is None:
-            return kv.kv_node(id=0, address="")
-        leader_id, address = leader.node, leader.address
-        if leader_id == self._engine.node_id and not address:
-            address = self._address
-        return kv.kv_node(id=leader_id, address=address)
+    def _node(self, node_id: int, address: str) -> kv.kv_node:
+        """Return a member, with this node's own address if the member list lacks it."""
+        if node_id == self._engine.node_id:
+            address = address or self._address
+        return kv.kv_node(id=node_id, address=address)
 
     def totals(self) -> Iterator[MetricValue]:
         """Yield the counters, which only increase while the node runs."""
