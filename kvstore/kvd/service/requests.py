@@ -36,9 +36,6 @@ if TYPE_CHECKING:
 log: Final = logging.getLogger("kvstore.requests")
 slow_log: Final = logging.getLogger("kvstore.slow_requests")
 
-KNOWN_EXTENSIONS: Final[frozenset[int]] = frozenset()
-"""Ids of the extensions that this node supports, and that a request may mark as critical."""
-
 CONSISTENCIES: Final = frozenset({kv.KV_LINEARIZABLE, kv.KV_LEASE, kv.KV_SERIALIZABLE})
 _NO_TRACE: Final = bytes(16)
 
@@ -118,7 +115,7 @@ def check_request(request: Request, engine: NodeView | None) -> None:
     if header.consistency not in CONSISTENCIES or header.name_space.startswith(b"\0"):
         raise _invalid_header_error(header)
     for extension in header.extensions:
-        if extension.critical and extension.id not in KNOWN_EXTENSIONS:
+        if extension.critical:  # the extensions that a node knows are all optional
             raise RequestError(
                 kv.KV_UNKNOWN_EXTENSION,
                 f"this node does not support the critical extension {extension.id}",
