@@ -48,7 +48,7 @@ from kvstore.kvctl.base.output import (
     write_table,
 )
 from kvstore.kvd.config import HEALTH_KEY, MAX_WATCHES, PLAIN_TCP_WARNING
-from kvstore.kvd.service.json_fields import ROLES, write_rate_fields
+from kvstore.kvd.service.json_fields import ALARMS, ROLES, write_rate_fields
 from rpcgen_py.security_arguments import client_tls
 
 if TYPE_CHECKING:
@@ -59,17 +59,6 @@ if TYPE_CHECKING:
     from kvstore.kvctl.base.arguments import CommandParser
     from kvstore.kvctl.base.store import LowLevelStore
 
-
-ALARMS: Final = {
-    1: "no space",
-    2: "corrupt",
-    3: "damaged files",
-    4: "copy",  # another process runs on a copy of the data directory
-    5: "lost changes",  # the node has committed changes that the cluster lacks
-    6: "other cluster",  # a node of another cluster uses the node's address
-    7: "slow disk",
-}
-"""Kinds of alarms, by their numbers in kv.x. Scripts may depend on these texts."""
 
 _COLUMNS: Final = ("server", "node_id", "role", "term", "revision", "keys", "alarm")
 VERBOSE_COLUMNS: Final = (

@@ -13,6 +13,18 @@ ROLES: Final = ("follower", "candidate", "leader", "learner")
 """Role names, indexed by their numbers in kv.x."""
 
 
+ALARMS: Final = {
+    1: "no space",
+    2: "corrupt",
+    3: "damaged files",
+    4: "copy",  # another process runs on a copy of the data directory
+    5: "lost changes",  # the node has committed changes that the cluster lacks
+    6: "other cluster",  # a node of another cluster uses the node's address
+    7: "slow disk",
+}
+"""Kinds of alarms, by their numbers in kv.x. Scripts may depend on these texts."""
+
+
 def write_rate_fields(rates: admin_changes_ok, convert: Callable[[bytes], Any]) -> dict[str, Any]:
     """Return a node's write rates, with `convert` applied to namespaces and prefixes."""
     from msgspec import structs

@@ -22,6 +22,7 @@ from prometheus_client.registry import Collector
 from kvstore.kvd.engine.histogram import BOUNDS
 from kvstore.kvd.engine.memory import available_memory
 from kvstore.kvd.engine.results import ReplicaStatus
+from kvstore.kvd.service.json_fields import ALARMS
 from kvstore.kvd.service.limits import Limit, reached_counts
 
 if TYPE_CHECKING:
@@ -103,12 +104,8 @@ class NodeMetrics(Collector):
         return reached
 
     def _members(self, replica: ReplicaStatus | None) -> Iterator[Metric]:
-        alarms = GaugeMetricFamily(
-            "kvd_alarm",
-            "Raised alarms: 1 no space, 2 corrupt, 3 damaged files, 4 copy, 5 lost changes, "
-            "6 other cluster, 7 slow disk.",
-            labels=("node", "kind"),
-        )
+        kinds = ", ".join(f"{number} {name}" for number, name in ALARMS.items())
+        alarms = GaugeMetricFamily("kvd_alarm", f"Raised alarms: {kinds}.", labels=("node", "kind"))
         # A series may appear only once, and the alarms of all etcd members have the same node id.
         for node_id, kind in sorted({(alarm.node_id, alarm.kind) for alarm in self._engine.alarms}):
             alarms.add_metric((str(node_id), str(kind)), 1)

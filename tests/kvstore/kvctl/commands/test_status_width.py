@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.client.results import StatusReply
-from kvstore.kvctl.commands.nodes import ALARMS
 from kvstore.kvctl.main import PROGRAM
 from kvstore.kvd.local_cluster import cluster
 from kvstore.kvd.local_cluster.directory import ClusterDirectory
+from kvstore.kvd.service.json_fields import ALARMS
 from tests.kvstore.kvctl.scripted_server import HEADER, serving, status_fields
 from tests.support.environment.network_namespaces import run_in_process
 

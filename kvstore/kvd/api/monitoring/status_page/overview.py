@@ -19,7 +19,7 @@ from kvstore.kvd.engine.memory import resident_bytes
 from kvstore.kvd.engine.results import MemberView, ReplicaStatus, spare_voters
 from kvstore.kvd.service.forwarding import ask_member
 from kvstore.kvd.service.in_process_calls import HEADER
-from kvstore.kvd.service.json_fields import ROLES
+from kvstore.kvd.service.json_fields import ALARMS, ROLES
 from kvstore.kvd.service.procedures import MEMBER_LIST, STATUS
 from kvstore.kvd.service.status import (
     CACHE_SECONDS,
@@ -337,15 +337,12 @@ LOW_SPACE_FACTOR: Final = 2
 """A problem is shown if the free disk space is less than this multiple of the reserve."""
 
 _ADVICE: Final = {
-    kv.KV_ALARM_NO_SPACE: ("no_space", "Delete keys, or add disk space or memory."),
-    kv.KV_ALARM_CORRUPT: ("corrupt", "Replace this member with a new one."),
-    kv.KV_ALARM_DAMAGED_FILES: ("damaged_files", "The alarm ends when the node has restarted."),
-    kv.KV_ALARM_COPY: ("copy", ""),  # two processes run on copies of one data directory
-    kv.KV_ALARM_STRANGER: ("other_cluster", ""),  # another cluster uses the member's address
-    kv.KV_ALARM_CONFLICT: ("lost_changes", ""),  # the cluster lacks changes that the node has
-    kv.KV_ALARM_SLOW_DISK: ("slow_disk", "Check the disk, and what else uses it."),
+    kv.KV_ALARM_NO_SPACE: "Delete keys, or add disk space or memory.",
+    kv.KV_ALARM_CORRUPT: "Replace this member with a new one.",
+    kv.KV_ALARM_DAMAGED_FILES: "The alarm ends when the node has restarted.",
+    kv.KV_ALARM_SLOW_DISK: "Check the disk, and what else uses it.",
 }
-"""The `kind` of each alarm's problem, and advice ("" if the alarm's message includes it)."""
+"""Advice for the alarms whose messages include none."""
 
 
 class Problem(NamedTuple):
@@ -373,8 +370,8 @@ def problems(
             message += " Check that the unreachable members are running: it takes a majority."
         yield Problem("error", "no_leader", node_id=None, message=message)
     for alarm in engine.alarms:
-        kind, advice = _ADVICE.get(alarm.kind, (f"alarm_{alarm.kind}", ""))
-        message = f"{alarm.message}. {advice}".rstrip()
+        kind = ALARMS.get(alarm.kind, f"alarm {alarm.kind}").replace(" ", "_")
+        message = f"{alarm.message}. {_ADVICE.get(alarm.kind, '')}".rstrip()
         yield Problem("error", kind, alarm.node_id or None, message)
     yield from _unreachable(members)
     for member in members:
