@@ -53,6 +53,7 @@ from rpcgen_py.security_arguments import client_tls
 
 if TYPE_CHECKING:
     import argparse
+    from collections.abc import Callable, Iterator
 
     from kvstore._generated import admin
     from kvstore.client.results import StatusReply
@@ -344,18 +345,22 @@ def _is_majority_down(options: argparse.Namespace, server: str, missing: tuple[s
     """
     if not missing:
         return False
-    ask = partial(_ask_status, with_short_timeout(options, (server, *missing)))
-    if isinstance(status := ask(server), KvError):
+    ask = partial(_ask_status, open_store, with_short_timeout(options, (server, *missing)))
+    if isinstance(reply := ask(server), KvError):
         return False
     results = query_all(missing, ask)
     silent = sum(isinstance(result, NO_REPLY) and result.code is None for result in results)
-    return 2 * silent >= sum(member.voter for member in status.members)
+    return 2 * silent >= sum(member.voter for member in reply.status.members)
 
 
-def _ask_status(options: argparse.Namespace, address: str) -> kv.kv_status_ok | KvError:
+def _ask_status(
+    connect: Callable[[argparse.Namespace, str], LowLevelStore],
+    options: argparse.Namespace,
+    address: str,
+) -> StatusReply | KvError:
     try:
-        with open_store(options, address) as store:
-            return store.run(reads.status()).status
+        with connect(options, address) as store:
+            return store.run(reads.status())
     except KvError as error:
         return error
 
@@ -508,15 +513,10 @@ def _find_members(options: argparse.Namespace) -> tuple[dict[int, str], int, int
         (sockets or {member.node.address for member in newest_reply.status.members}) - queried
     ):
         queried.update(servers)
-        server_options = with_short_timeout(options, servers)
-        replies = query_all(servers, partial(_read_status, server_options))
-        for server, reply in zip(servers, replies, strict=True):
-            if reply is not None and reply.header.cluster_id == cluster_id:
-                reached[reply.header.node_id] = server
-                revision = max(revision, reply.header.revision)
-                newest_reply = max(
-                    newest_reply, reply, key=lambda status: status.header.applied_index
-                )
+        for server, reply in _read_statuses(options, servers, cluster_id):
+            reached[reply.header.node_id] = server
+            revision = max(revision, reply.header.revision)
+            newest_reply = max(newest_reply, reply, key=lambda status: status.header.applied_index)
     if "engine" in newest_reply.properties:  # only etcd-backed nodes report it
         revision = 0
     members = {member.node.id: member.node.address for member in newest_reply.status.members}
@@ -529,26 +529,21 @@ def _find_members(options: argparse.Namespace) -> tuple[dict[int, str], int, int
     if sockets:
         members = {member_id: reached.get(member_id, "") for member_id in members}
     elif not members[node_id]:  # for example, the node listens only on a Unix socket
-        members[node_id] = _find_server(options, node_id, cluster_id)
+        replies = _read_statuses(options, parse_servers(options), cluster_id)
+        members[node_id] = next((s for s, reply in replies if reply.header.node_id == node_id), "")
     return members, revision, cluster_id
 
 
-def _find_server(options: argparse.Namespace, node_id: int, cluster_id: int) -> str:
-    """Return the `--server` address that reaches the given node, or "" if none does."""
-    servers = parse_servers(options)
-    replies = query_all(servers, partial(_read_status, with_short_timeout(options, servers)))
+def _read_statuses(
+    options: argparse.Namespace, servers: list[str], cluster_id: int
+) -> Iterator[tuple[str, StatusReply]]:
+    """Yield the servers of a cluster that reply to an operator, each with its status."""
+    server_options = with_short_timeout(options, servers)
+    replies = query_all(servers, partial(_ask_status, open_store_as_operator, server_options))
     for server, reply in zip(servers, replies, strict=True):
-        if reply and (reply.header.cluster_id, reply.header.node_id) == (cluster_id, node_id):
-            return server
-    return ""
-
-
-def _read_status(options: argparse.Namespace, address: str) -> StatusReply | None:
-    try:
-        with open_store_as_operator(options, address) as store:
-            return store.run(reads.status())
-    except KvError:
-        return None  # `_read_hashes` reports it
+        # `_read_hashes` reports the errors.
+        if not isinstance(reply, KvError) and reply.header.cluster_id == cluster_id:
+            yield server, reply
 
 
 def _read_hashes(
