@@ -92,12 +92,10 @@ class ClusterDirectory:
         deadline = time.monotonic() + (timeout or inf)
         is_reported = False
         while True:
-            try:  # each time, because `remove` deletes both
+            with self._convert_errors():  # each time, because `remove` deletes both
                 OsVfs().make_directory(self.path)
                 self._check_private()
                 file = (self.path / "lock").open("ab")
-            except OSError as error:
-                raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
             with file:
                 if _try_lock(file.fileno()):
                     yield
@@ -110,6 +108,16 @@ class ClusterDirectory:
                 report(f"{self.path}: waiting for another kvctl, which starts or stops the cluster")
                 is_reported = True
             time.sleep(0.05)
+
+    @contextmanager
+    def _convert_errors(self) -> Iterator[None]:
+        """Convert the errors of accessing the cluster's files to `ClusterError`."""
+        try:
+            yield
+        except DirectoryLockedError as error:
+            raise ClusterError(str(error)) from None
+        except OSError as error:
+            raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
 
     def _check_private(self) -> None:
         """Raise `ClusterError` if another user could plant links, ports or pids here.
@@ -125,10 +133,8 @@ class ClusterDirectory:
 
     def exists(self) -> bool:
         """Return whether there is a cluster. Raises `ClusterError` if that is unknown."""
-        try:
+        with self._convert_errors():
             return exists(self._cluster_file)
-        except OSError as error:
-            raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
 
     def orphans(self) -> list[LocalNode]:
         """Return the nodes of a cluster that still runs although it was deleted or moved."""
@@ -204,14 +210,10 @@ class ClusterDirectory:
         return new_node
 
     def _remove_nodes(self, nodes: Sequence[LocalNode]) -> None:
-        try:
+        with self._convert_errors():
             _remove_data([node.data for node in nodes if exists(node.data)])
             for node in nodes:
                 _remove_files(node.directory, (node.log.name, node.pid_file.name, _PID_NAMESPACE))
-        except DirectoryLockedError as error:
-            raise ClusterError(str(error)) from None
-        except OSError as error:
-            raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
 
     def remove(self) -> list[Path]:
         """Delete everything that the cluster created, and then the directory if it is empty.
@@ -220,7 +222,7 @@ class ClusterDirectory:
         """
         nodes = self.nodes()
         self._remove_nodes(nodes)
-        try:
+        with self._convert_errors():
             _remove_certificates(self.certificates)
             own_files = [  # ours are empty
                 path.name
@@ -228,8 +230,6 @@ class ClusterDirectory:
                 if is_file(path) and not path.stat().st_size
             ]
             _remove_files(self.path, (CLUSTER_FILE, *own_files))
-        except OSError as error:
-            raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
         subdirectories = (*(node.directory for node in nodes), self.certificates)
         return [directory for directory in subdirectories if exists(directory)]
 
