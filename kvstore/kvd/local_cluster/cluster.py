@@ -192,7 +192,7 @@ def _with_allowed_users(options: StartOptions, pids: Iterable[int | None]) -> St
 
 
 def _repeated_options(options: StartOptions) -> list[str]:
-    """Return the options that a recommended `kvctl cluster start` must have, too."""
+    """Return the options to pass on to each node, and to a recommended `kvctl cluster start`."""
     key = [f"--cluster-key-file={options.key_file.absolute()}"] if options.key_file else []
     return [*key, *([] if options.rpcbind else ["--no-rpcbind"]), *options.kvd]
 
@@ -319,12 +319,9 @@ def launch(
         f"--advertise={node.address}",
         f"--data-dir={node.data}",
         f"--local-cluster={node.directory.parent.resolve()}",
-        *([] if options.rpcbind else ["--no-rpcbind"]),
     ]
     if addresses := [f"{peer.id}@{peer.address}" for peer in peers]:
         command.append(f"--peers={','.join(addresses)}")
-    if options.key_file is not None:
-        command.append(f"--cluster-key-file={options.key_file.absolute()}")
     if (tls := node.tls("node")) is not None:
         command += [f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}"]
     with listen_on_free_ports(min(node.port + _STATUS_PORT_OFFSET, 65535)) as status_sockets:
@@ -335,7 +332,7 @@ def launch(
             command.append(f"--http-port=fd://{status_socket.fileno()}")
             sockets = (*sockets, status_socket)
         try:
-            node.launch([*command, *options.kvd], sockets)
+            node.launch([*command, *_repeated_options(options)], sockets)
         except OSError as error:
             raise ClusterError(f"node {node.id} cannot be started: {error}") from None
 
