@@ -34,18 +34,16 @@ def group_by_history(sources: Sequence[RecoverySource]) -> list[list[RecoverySou
     if len(sources) == 1:
         return [list(sources)]
     histories = [(source, _committed_history(source)) for source in sources]
-    groups: list[list[RecoverySource]] = []
-    start_times: list[int] = []
+    groups: list[tuple[int, list[RecoverySource]]] = []  # each after the time of its last term
     remaining = histories
     while remaining:
         _, newest = remaining[0]
-        groups.append([source for source, history in histories if not newest.divergence(history)])
-        start_times.append(newest.terms[-1].time if newest.terms else 0)
+        group = [source for source, history in histories if not newest.divergence(history)]
+        groups.append((newest.terms[-1].time if newest.terms else 0, group))
         remaining = [
             (source, history) for source, history in remaining if newest.divergence(history)
         ]
-    order = sorted(range(len(groups)), key=start_times.__getitem__, reverse=True)
-    return [groups[i] for i in order]
+    return [group for _, group in sorted(groups, key=lambda pair: pair[0], reverse=True)]
 
 
 def _committed_history(source: RecoverySource) -> TermHistory:

@@ -229,9 +229,9 @@ def _write_directory(
     """Create one directory. The log comes last, so that a directory with a log is complete."""
     vfs = OsVfs()
     directory.mkdir(parents=True, mode=0o700)
-    lock = DirectoryLock(directory)
-    pin = FrozenState(state_machine.store, head, sessions=[])
-    try:
+    with DirectoryLock(directory), ExitStack() as stack:
+        pin = FrozenState(state_machine.store, head, sessions=[])
+        stack.callback(pin.release)
         # Write the directory's identity, with this id in place of random bytes.
         next_incarnation(vfs, directory, lambda _size: directory_id)
         writer = SnapshotStore(vfs, directory / SNAPSHOT_DIRECTORY, identity).create(pin.point)
@@ -250,9 +250,6 @@ def _write_directory(
                 hard_state=raft.hard_state(term=head.term, vote=0, commit=head.index),
                 restored=SnapshotPoint(head.index, head.term),
             )
-    finally:
-        pin.release()
-        lock.close()
 
 
 class RecoverySource(NamedTuple):
