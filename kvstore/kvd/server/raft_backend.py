@@ -232,12 +232,8 @@ class RaftBackend:
         """
         if not node.knows_policy:
             self._frontend.report_waiting("waiting for the cluster's data and access policy")
-            failed = asyncio.ensure_future(node.failed())
-            while not (node.knows_policy or failed.done()):
-                await asyncio.wait((failed,), timeout=_CHECK_INTERVAL)
-            if failed.done():
+            if await _run_while(lambda: not node.knows_policy, node.failed()):
                 return True  # the process then gets the reason from `wait_for_failure`
-            failed.cancel()
         self._frontend.kv_service.start()
         return True
 
@@ -396,13 +392,14 @@ def _has_majority(node: Node) -> bool:
     return node.replica.cluster_view.is_majority(partial(_is_connected, node))
 
 
-async def _run_while(condition: Callable[[], bool], work: Awaitable[object]) -> None:
-    """Run `work`, but cancel it once `condition` returns False."""
+async def _run_while(condition: Callable[[], bool], work: Awaitable[object]) -> bool:
+    """Run `work`, but cancel it once `condition` returns False. Return whether it has finished."""
     task = asyncio.ensure_future(work)
     try:
         while condition() and not task.done():
             await asyncio.wait((task,), timeout=_CHECK_INTERVAL)
         if task.done():
             task.result()
+        return task.done()
     finally:
         task.cancel()
