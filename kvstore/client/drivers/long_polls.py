@@ -12,6 +12,7 @@ from collections import Counter
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 if TYPE_CHECKING:
@@ -130,12 +131,9 @@ class SharedPolls:
                 result.set_exception(copy(error).with_traceback(error.__traceback__))
 
 
-class SharedPoll:
+class SharedPoll(Struct, eq=False):
     """A task, the futures that get its result, and the timer that ends it if there are none."""
 
-    __slots__ = ("results", "task", "timer")
-
-    def __init__(self, task: asyncio.Task[Any]) -> None:
-        self.task = task
-        self.results: dict[asyncio.Future[Any], None] = {}  # a set that keeps its order
-        self.timer: asyncio.TimerHandle | None = None
+    task: asyncio.Task[Any]
+    results: dict[asyncio.Future[Any], None] = field(default_factory=dict)  # an ordered set
+    timer: asyncio.TimerHandle | None = None
