@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+from typing import Final
 
 _tasks: Final[set[asyncio.Task[None]]] = set()
 """The running cleanups. An event loop has only weak references to its tasks."""

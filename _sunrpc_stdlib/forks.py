@@ -8,8 +8,6 @@ redis-py compares `os.getpid()` for this. That system call can take longer than 
 On Linux, we read a byte instead that the kernel clears in each child (MADV_WIPEONFORK, madvise(2)).
 """
 
-from __future__ import annotations
-
 import _thread
 import mmap
 import os
@@ -17,12 +15,10 @@ import signal
 import sys
 import time
 from _thread import RLock
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, ClassVar, Final, NoReturn
+from typing import ClassVar, Final, NoReturn
 from weakref import WeakSet
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _MADV_WIPEONFORK: Final = 18
 """The number in Linux's mman-common.h. The module `mmap` does not have it."""

@@ -5,14 +5,10 @@ seconds, with a count of the suppressed ones. Messages with one format string sh
 Lower levels are not limited, since they are only logged on request.
 """
 
-from __future__ import annotations
-
 import logging
+from collections.abc import Callable
 from time import monotonic
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Final
 
 BURST: Final = 10
 PAUSE: Final = 10.0

@@ -4,19 +4,15 @@ A process has one handler for each signal, so all servers share it, and the last
 previous handler. So does a forked child, because `multiprocessing` ends its workers with SIGTERM.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys
 import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+from typing import Any, Final
 
 _DUPLICATE_INTERVAL: Final = 1.0
 """Seconds in which another Ctrl-C is a duplicate, as from both a terminal and a wrapper script."""

@@ -5,15 +5,10 @@ never fails: bytes that are not valid become `STRAY`, because only the reader of
 where they do no harm. That reader calls `check_text` on everything but the comments.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 from io import BufferedReader, BytesIO, TextIOWrapper
-from typing import TYPE_CHECKING, Final, cast
-
-if TYPE_CHECKING:
-    from typing import BinaryIO
+from typing import BinaryIO, Final, cast
 
 STRAY: Final = "\udcff"
 """Stands for bytes that are not valid text. Unlike U+FFFD, this surrogate is in no valid file."""

@@ -1,14 +1,10 @@
 """Threads that cannot delay the program's exit, and waits for them that signals cannot break."""
 
-from __future__ import annotations
-
 import sys
 import threading
+from collections.abc import Callable
 from time import monotonic
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 

@@ -1,12 +1,8 @@
 """The exceptions of ipc_suite."""
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from typing import Final
 
 _REQUIREMENTS: Final = {
     "atomicshm": "'atomicshm>=0.1,<0.2'",

@@ -13,18 +13,13 @@ When the tests end, even if they are killed, the middle process gets EOF on its 
 It then stops the node and deletes the directory.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 __all__ = ["start_node"]
 

@@ -1,11 +1,7 @@
 """Tables for a terminal."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 _SPARE_WIDTH: Final = 80
 """The number of characters by which a column may be wider than twice its average cell."""

@@ -1,13 +1,9 @@
 """Callbacks whose result is not awaited, so that an `async def` would never run."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
 from types import CoroutineType, FunctionType, MethodType
-from typing import TYPE_CHECKING, Final, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Final, TypeVar
 
 R = TypeVar("R")
 

@@ -1,18 +1,14 @@
 """The checks for named objects that several users share, and that any of them may create."""
 
-from __future__ import annotations
-
 import os
 import stat
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from ipc_suite.base.ofd_locks import in_use, open_file
 from ipc_suite.errors import ObjectExistsError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 OTHERS_WRITE: Final = stat.S_IWGRP | stat.S_IWOTH
 

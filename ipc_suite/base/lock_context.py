@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import sys
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial, wraps
 from threading import get_ident
+from types import FrameType
 from typing import TYPE_CHECKING, Generic, NoReturn, ParamSpec, TypeVar
 
 from _sunrpc_stdlib.guards.unentered import Unentered
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from contextlib import AbstractContextManager
-    from types import FrameType
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")

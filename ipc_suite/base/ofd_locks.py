@@ -12,8 +12,6 @@ learn of a fork in C. So closing a file may not release its locks; `unlock_all` 
 needs locks of its own reopens the file (`DescriptorOwner.after_fork`).
 """
 
-from __future__ import annotations
-
 import atexit
 import errno
 import fcntl
@@ -21,15 +19,13 @@ import mmap
 import os
 import struct
 import threading
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from pathlib import Path
+from typing import Final, TypeVar
 from weakref import WeakSet
 
 from _sunrpc_stdlib.forks import notice_fork, on_fork
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
 
 _Opened = TypeVar("_Opened")
 _OPEN_BYTE: Final = 0

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import select
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import posix_ipc
 
 from ipc_suite.base.kernel_objects import no_room
+from ipc_suite.base.named_object import NamedObject
+from ipc_suite.channels.interface import MessageChannel
 from ipc_suite.channels.one_way import (
     SOURCE_SIZE,
     MailboxChannel,
@@ -20,12 +23,6 @@ from ipc_suite.channels.one_way import (
     endpoint_path,
 )
 from ipc_suite.errors import ClosedError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from ipc_suite.base.named_object import NamedObject
-    from ipc_suite.channels.interface import MessageChannel
 
 _MESSAGE_SIZE: Final = 8192  # Linux's default limit
 _SERVER_QUEUE_LENGTH: Final = 10  # the default limit (fs.mqueue.msg_max)

@@ -10,22 +10,19 @@ import os
 import signal
 import socket
 from array import array
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from ctypes import Structure, c_double, c_uint64
 from dataclasses import dataclass
 from multiprocessing import connection, get_context
 from multiprocessing.sharedctypes import RawValue
 from time import monotonic, perf_counter, sleep
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ipc_suite.base.named_object import clean
 from ipc_suite.errors import IpcError
 from ipc_suite.memory.ring import RingReceiver, RingSender
 from ipc_suite.processes.pipelines import set_parent_death_signal
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from contextlib import AbstractContextManager
 
 _INTERRUPTS: Final = {signal.SIGINT, signal.SIGTERM}
 

@@ -1,14 +1,10 @@
 """Options and output that subcommands share."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 
 def print_error(command: str, problem: object, *, exit_code: int) -> int:

@@ -4,14 +4,13 @@ Threads wait in a `WaitQueue`: first come, first served. Each lock decides how m
 front of the queue are admitted. These hold the lock, and stay in the queue until they release it.
 """
 
-from __future__ import annotations
-
 import os
 import threading
-from contextlib import contextmanager, nullcontext
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import cycle
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 from _sunrpc_stdlib.guards.options import check_flag
 from ipc_suite.base.futex import LOCK_SIZE
@@ -21,10 +20,6 @@ from ipc_suite.base.pickling import PickledByName
 from ipc_suite.errors import IpcTimeout
 from ipc_suite.locks.mutex import RobustLock, acquire_timeout, held_locks
 from ipc_suite.locks.wait_queue import QUEUE_SIZE, WaitQueue
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from contextlib import AbstractContextManager, ExitStack
 
 _READ: Final = 0
 _WRITE: Final = 1

@@ -5,16 +5,12 @@ all threads and processes. Other processes cannot wake an event loop, so the tas
 task is admitted before those ahead of it, so only the first of them does.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakValueDictionary
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import ExitStack
 
 MAX_TASKS: Final = 256
 """Maximum number of tasks of one event loop in a shared queue. Others wait for a slot, in order.

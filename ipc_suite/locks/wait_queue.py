@@ -15,21 +15,17 @@ stays consistent no matter when a process dies.
 from __future__ import annotations
 
 import time
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
 
 from _sunrpc_stdlib.forks import notice_fork
 from ipc_suite.base import futex
 from ipc_suite.base.futex import LOCK_SIZE
+from ipc_suite.base.named_object import NamedObject
 from ipc_suite.base.timeouts import normalize_timeout
 from ipc_suite.errors import ClosedError, IpcTimeout
 from ipc_suite.locks.mutex import POLL_INTERVAL, RobustLock, this_process
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator
-    from contextlib import ExitStack
-
-    from ipc_suite.base.named_object import NamedObject
 
 MAX_WAITERS: Final = 1024
 """Maximum number of threads in a queue. Others wait until one leaves, in no particular order."""

@@ -7,7 +7,8 @@ numbers, so the sums are approximate.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 from kvstore.hotcache.layout import (
     AGE_WANTED,
@@ -21,9 +22,6 @@ from kvstore.hotcache.layout import (
     STATS_LANES,
     STATS_LANES_END,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _MAX_INCREASE: Final = 1 << 32
 """A counter that grows by this much between two updates is considered corrupt."""

@@ -1,12 +1,11 @@
 """The `kvctl` command: its subcommands, errors and exit codes."""
 
-from __future__ import annotations
-
 import argparse
 import errno
 import sys
 import warnings
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 from _sunrpc_stdlib.cmdline import CommandGroup, Subcommand, discard_stdout
 from _sunrpc_stdlib.cmdline.variables import VariableError
@@ -17,9 +16,6 @@ from kvstore.kvctl.base.arguments import CommandParser, add_general_options, app
 from kvstore.kvctl.base.exit_codes import ExitCode, SignalInterrupt, describe_error, exit_code_for
 from kvstore.kvctl.base.output import print_message
 from kvstore.kvd.local_cluster.errors import ClusterError, ClusterMismatchError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _UNIX: Final = "Linux or macOS"
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, cast
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 
+from rpcgen_py.compiler import ir
 from rpcgen_py.dynamic.json_values import to_json
-from rpcgen_py.dynamic.names import procedures
+from rpcgen_py.dynamic.names import QualifiedProcedure, procedures
 from rpcgen_py.dynamic.procedures import arguments_struct
 from rpcgen_py.runtime._generated.auth_dh import authdh_cred_ADN_FULLNAME, unpack_authdh_cred
 from rpcgen_py.runtime._generated.rpc_msg import (
     auth_flavor,
     msg_body_CALL,
+    opaque_auth,
     unpack_authsys_parms,
     unpack_msg_body,
 )
@@ -26,13 +29,6 @@ from rpcgen_py.runtime.errors import STATUS_NAMES, BadReplyError, RpcError, XdrE
 from rpcgen_py.runtime.wire.message import read_reply
 from rpcgen_py.runtime.wire.precomputed_headers import AUTH_TLS, is_reply
 from rpcgen_py.runtime.xdr.interpreter.codec import decode_at
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py.compiler import ir
-    from rpcgen_py.dynamic.names import QualifiedProcedure
-    from rpcgen_py.runtime._generated.rpc_msg import opaque_auth
 
 
 class TrafficFlow(NamedTuple):

@@ -1,24 +1,22 @@
 """Decoded messages as text and as JSON, and the reader for the JSON of `rpcgen-py trace`."""
 
-from __future__ import annotations
-
 import base64
+from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rpcgen_py.capture.decoder import (
     NOTHING,
     DecodedCall,
+    DecodedReply,
     DecodingProblem,
+    Event,
+    Message,
     RecordedMessage,
     TrafficFlow,
+    Value,
 )
 from rpcgen_py.dynamic.json_values import dumps, loads
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from rpcgen_py.capture.decoder import DecodedReply, Event, Message, Value
 
 
 def message_to_text(message: Message) -> str:

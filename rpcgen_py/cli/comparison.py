@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from types import UnionType
+from typing import Final
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.dynamic.names import format_type, procedures
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from types import UnionType
-
-    from rpcgen_py.dynamic.names import QualifiedProcedure
+from rpcgen_py.dynamic.names import QualifiedProcedure, format_type, procedures
 
 _TYPES: Final = ir.Enum | ir.Struct | ir.Union | ir.Typedef
 

@@ -3,20 +3,16 @@
 Generated modules describe their types, so this needs no `.x` file.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from importlib import import_module
 from types import UnionType
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, get_args, overload
+from typing import Any, Protocol, Self, TypeVar, get_args, overload
 
 from rpcgen_py import xdr_types as xdr
 from rpcgen_py.dynamic.json_values import from_json, to_json
 from rpcgen_py.runtime.xdr.interpreter.codec import decode, encode
 from rpcgen_py.runtime.xdr.interpreter.explain import described_types
-
-if TYPE_CHECKING:
-    from rpcgen_py.runtime.xdr.interpreter.types import Types
+from rpcgen_py.runtime.xdr.interpreter.types import Types
 
 
 class GeneratedValue(Protocol):

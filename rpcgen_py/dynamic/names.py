@@ -1,15 +1,11 @@
 """Lookup of types and procedures by name or number, and functions that format them as text."""
 
-from __future__ import annotations
-
 import difflib
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from rpcgen_py.compiler import ir
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
 
 Part: TypeAlias = ir.Program | ir.Version | ir.Procedure
 

@@ -7,17 +7,14 @@ tables, or a list that begins with the kind of the type: `["array", "int", 10]`.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from importlib.resources import files
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.ir import named_types, types_in
 from rpcgen_py.dynamic.procedures import arguments_struct
 from rpcgen_py.runtime.xdr.interpreter.types import list_node, resolve
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 TITLE: Final = "-- A Wireshark dissector for ONC RPC, written by rpcgen-py wireshark.\n\n"
 

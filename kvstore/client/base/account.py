@@ -1,18 +1,14 @@
 """The account of a client, which logs in on each new connection."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import admin, kv
 from kvstore.client.base.error_mapping import check_reply, map_rpc_error
 from kvstore.client.base.members import is_local
 from kvstore.client.base.rpcbind import needs_port
 from kvstore.errors import InvalidRequestError
+from rpcgen_py import AsyncConnection, Connection
 from rpcgen_py.errors import RpcError, XdrError
-
-if TYPE_CHECKING:
-    from rpcgen_py import AsyncConnection, Connection
 
 _LOGIN: Final = admin.ADMIN_V1.ADMIN_LOGIN
 

@@ -1,12 +1,11 @@
 """Conversion of RPC errors and error replies to `kvstore.errors`."""
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvstore import errors
 from kvstore._generated import kv
+from kvstore.errors import KvError
 from rpcgen_py.errors import (
     AuthError,
     AuthStat,
@@ -23,9 +22,6 @@ from rpcgen_py.errors import (
     UnknownHostError,
     XdrError,
 )
-
-if TYPE_CHECKING:
-    from kvstore.errors import KvError
 
 _ERROR_CLASSES: Final[dict[int, type[KvError]]] = {
     kv.KV_NOT_FOUND: errors.KeyNotFoundError,

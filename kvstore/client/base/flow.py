@@ -8,17 +8,13 @@ the three kinds of steps.
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from collections.abc import Callable, Generator, Hashable
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
 from kvstore._generated import kv
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
-
-    from rpcgen_py import Procedure
+from rpcgen_py import Procedure
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable
+from typing import Final, cast
 
 import rpcgen_py
 from kvstore._generated import kv
@@ -10,9 +11,6 @@ from kvstore.errors import InvalidRequestError, NodeUnreachableError
 from rpcgen_py import Address, parse_address
 from rpcgen_py.errors import ConnectError, RpcError
 from rpcgen_py.lowlevel import FoundAddress, RotatingAddress, resolve
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _MAX_SECONDS: Final = 5.0
 """Timeout of one lookup. Nothing can interrupt its thread, for which `asyncio.run` waits."""

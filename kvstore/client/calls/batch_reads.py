@@ -1,20 +1,15 @@
 """Reads of several keys at one revision, with transactions that only read."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvstore._generated import kv
 from kvstore.client.base import validation
-from kvstore.client.base.flow import LINEARIZABLE, READ, success
+from kvstore.client.base.flow import LINEARIZABLE, READ, Flow, success
 from kvstore.client.calls import changes, reads
+from kvstore.client.calls.call_queues import Deadline
+from kvstore.client.calls.call_runner import CallRunner
 from kvstore.errors import CompactedError, SizeLimitError
-
-if TYPE_CHECKING:
-    from kvstore.client.base.flow import Flow
-    from kvstore.client.calls.call_queues import Deadline
-    from kvstore.client.calls.call_runner import CallRunner
-    from kvstore.item import Item
+from kvstore.item import Item
 
 BATCH_SIZE: Final = 100
 """The most keys to read in one transaction. Both engines allow that many operations."""

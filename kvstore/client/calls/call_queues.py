@@ -7,21 +7,15 @@ One rule covers all waiting inside the client: it does not count against a call'
 as the cluster replies to the calls ahead.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
+from collections.abc import Callable, Iterable
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import ref
 
-from kvstore.client.base.flow import Sleep
+from kvstore.client.base.flow import Flow, Sleep, WakeEvent
 from kvstore.errors import DeadlineExceededError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from kvstore.client.base.flow import Flow, WakeEvent
 
 # Together, these stay well below the 1024 calls that a node takes from one connection.
 MAX_CONCURRENT_READS: Final = 64

@@ -4,24 +4,18 @@ Otherwise the node and the client would alternate: one would wait while the othe
 decodes a page. A reply has the position of the next page in front of its items for this purpose.
 """
 
-from __future__ import annotations
-
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from kvstore._generated import kv
+from kvstore.client.base.flow import StoreCall
 from kvstore.client.results import RangePage
 from kvstore.errors import ProtocolError
+from rpcgen_py import Procedure
 from rpcgen_py.errors import XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from kvstore.client.base.flow import StoreCall
-    from rpcgen_py import Procedure
 
 
 class PackedItems(Sequence[kv.kv_item]):

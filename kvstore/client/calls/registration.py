@@ -1,23 +1,17 @@
 """Registrations: keys that exist as long as a program runs, even if a lease is lost."""
 
-from __future__ import annotations
+from typing import Any
+from weakref import ref
 
-from typing import TYPE_CHECKING, Any
-
-from kvstore.client.base.flow import LINEARIZABLE, Sleep
+from kvstore.client.base.flow import LINEARIZABLE, Flow, Sleep
 from kvstore.client.base.validation import checked_key, checked_value
 from kvstore.client.calls import changes, reads
+from kvstore.client.calls.call_queues import Deadline
+from kvstore.client.calls.call_runner import CallRunner
 from kvstore.client.calls.changes import Transaction
 from kvstore.client.calls.leases import LeaseKeeper
 from kvstore.errors import KvError, LeaseNotFoundError
 from rpcgen_py import rate_limited_logger
-
-if TYPE_CHECKING:
-    from weakref import ref
-
-    from kvstore.client.base.flow import Flow
-    from kvstore.client.calls.call_queues import Deadline
-    from kvstore.client.calls.call_runner import CallRunner
 
 log = rate_limited_logger(__name__)
 

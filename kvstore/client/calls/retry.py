@@ -7,8 +7,9 @@ next ──► Attempt(address, …) ──► a reply:  record_reply
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from math import inf
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 from msgspec import Struct
 
@@ -38,9 +39,6 @@ from kvstore.errors import (
     WrongClusterError,
 )
 from rpcgen_py.lowlevel import RotatingAddress
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 RETRY_ELSEWHERE: Final = (
     DeadlineExceededError,

@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from copy import copy
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Hashable
-
-    from kvstore.client.base.flow import Flow, Send, Share
+from kvstore.client.base.flow import Flow, Send, Share
 
 MAX_POLLS: Final = 500
 """Maximum number of polls on one connection. A node reads no further calls from a connection that

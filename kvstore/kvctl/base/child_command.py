@@ -19,7 +19,7 @@ import sys
 import time
 from contextlib import closing, contextmanager, suppress
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from _sunrpc_stdlib.requirements import exit_unsupported_system
 from kvstore.errors import InvalidRequestError
@@ -29,14 +29,11 @@ if sys.platform == "win32":
     exit_unsupported_system("kvctl", "Linux or macOS", "running a command")
 
 import termios
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from kvstore.kvctl.base import child_watchdog
 from kvstore.kvctl.base.child_watchdog import DETACH, job_processes, running_processes, send_signal
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-
-    from kvstore.kvctl.base.exit_codes import StopSignal
+from kvstore.kvctl.base.exit_codes import StopSignal
 
 GRACE_PERIOD: Final = 5.0
 """Maximum seconds between SIGTERM and SIGKILL."""

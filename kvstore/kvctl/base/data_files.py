@@ -12,25 +12,18 @@ fit in memory, so it is read in chunks.
 In both formats an unknown field is an error, since whoever wrote it expects it to have an effect.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Iterable, Iterator
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import Any, BinaryIO, Final, NamedTuple, TextIO, TypeAlias
 
 import msgspec
 
 from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM, decode_text, open_text
 from kvstore import lock_keys
-from kvstore.item import Base64, as_json, bytes_of
+from kvstore.item import Base64, Item, as_json, bytes_of
 from kvstore.kvctl.base.output import format_key_count, item_as_json, print_message
 from kvstore.kvd.repair.saved_snapshot import MAGIC, SavedState
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from typing import BinaryIO, TextIO
-
-    from kvstore.item import Item
 
 MAX_LINE_LENGTH: Final = 10 << 20
 """Maximum length of a line. A value of 1.5 MiB fits, even if each byte is escaped as \\uXXXX."""

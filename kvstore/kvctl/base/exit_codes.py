@@ -1,21 +1,16 @@
 """Exit codes, error messages and signals of kvctl."""
 
-from __future__ import annotations
-
+import argparse
 import os
 import signal
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import IntEnum
-from typing import TYPE_CHECKING
 
 from _sunrpc_stdlib.cmdline import cell
 from kvstore import errors
 from kvstore.kvctl.base.output import format_lease_id, print_message
-
-if TYPE_CHECKING:
-    import argparse
-    from collections.abc import Iterator
 
 
 class ExitCode(IntEnum):

@@ -1,17 +1,12 @@
 """`kvctl completion`, which prints one of the scripts in `kvstore/kvctl/completion`."""
 
-from __future__ import annotations
-
+import argparse
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore import kvctl
+from kvstore.kvctl.base.arguments import CommandParser
 from kvstore.kvctl.base.output import write
-
-if TYPE_CHECKING:
-    import argparse
-
-    from kvstore.kvctl.base.arguments import CommandParser
 
 SHELLS: Final = ("bash", "zsh", "fish")
 

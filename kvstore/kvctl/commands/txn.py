@@ -8,11 +8,10 @@ Keys and values are strings, or `{"base64": …}`. A comparison's operand goes i
 value target, in `lease` (a hex string) for the lease target, and in `number` for all others.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct, field
@@ -21,11 +20,12 @@ from _sunrpc_stdlib.text_files import TextError, check_text, decode_text, read_l
 from kvstore._generated import kv
 from kvstore.client.base.validation import checked_value, key_range, range_to_delete
 from kvstore.client.calls import changes, reads
-from kvstore.client.results import TxnDelete, TxnPut
+from kvstore.client.results import TxnDelete, TxnPut, TxnRange, TxnResult
 from kvstore.errors import InvalidRequestError, KvError, ProtocolError
 from kvstore.item import Base64, bytes_of, to_int64
 from kvstore.kvctl import format_change_result
 from kvstore.kvctl.base.arguments import (
+    CommandParser,
     add_durable_option,
     keys_to_delete,
     lease_id,
@@ -42,13 +42,6 @@ from kvstore.kvctl.base.output import (
     write_json,
     write_table,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from kvstore.client.results import TxnRange, TxnResult
-    from kvstore.kvctl.base.arguments import CommandParser
-
 
 Part = TypeVar("Part")
 T = TypeVar("T")

@@ -14,17 +14,12 @@ applied. The state machine's history then shows which keys changed. No key is ad
 committed entries are applied.
 """
 
-from __future__ import annotations
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
-
+from kvstore._generated import kv
 from kvstore.hotcache.layout import cache_key_prefix
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from kvstore._generated import kv
-    from kvstore.kvd.cache_writer.writer import SegmentWriter
+from kvstore.kvd.cache_writer.writer import SegmentWriter
 
 ALIVE_NS: Final = 2_000_000_000
 """How long readers keep using a segment after its node's last tick."""

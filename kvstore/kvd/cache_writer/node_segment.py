@@ -4,8 +4,6 @@ It belongs to an `ipc_suite` `NamedObject`, which shows whether the node's proce
 lists the files and the semaphore to remove once the process has died.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets
@@ -13,13 +11,13 @@ from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ipc_suite.base.kernel_objects import is_unused_key, no_room
 from ipc_suite.base.named_object import DIRECTORY, NamedObject, clean
 from ipc_suite.errors import IpcError
 from kvstore.hotcache.interfaces import SegmentError, SegmentMemory
-from kvstore.hotcache.layout import CacheHeader
+from kvstore.hotcache.layout import CacheHeader, Geometry
 from kvstore.hotcache.segments import (
     SegmentLock,
     needed_barrier,
@@ -29,9 +27,6 @@ from kvstore.hotcache.segments import (
     stats_name,
     unsupported_reason,
 )
-
-if TYPE_CHECKING:
-    from kvstore.hotcache.layout import Geometry
 
 _KIND: Final = "hot-keys"
 _SEMAPHORES: Final = "sysv-semaphores"

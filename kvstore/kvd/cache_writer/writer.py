@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Collection
 from itertools import starmap
-from typing import TYPE_CHECKING, Final
+from mmap import mmap
+from typing import Final
 from zlib import crc32
 
+from kvstore._generated.kv import kv_item
 from kvstore.hotcache import layout
+from kvstore.hotcache.interfaces import SegmentMemory, Words
 from kvstore.hotcache.layout import (
     ALIVE_UNTIL,
     COUNTER_NAMES,
@@ -23,19 +27,12 @@ from kvstore.hotcache.layout import (
     STATE_WORDS,
     UNREADABLE,
     WORD,
+    CacheHeader,
     fingerprinter,
     word_checksum,
 )
 from kvstore.hotcache.statistics import ReaderStats
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
-    from mmap import mmap
-
-    from kvstore._generated.kv import kv_item
-    from kvstore.hotcache.interfaces import SegmentMemory, Words
-    from kvstore.hotcache.layout import CacheHeader
-    from kvstore.kvd.cache_writer.admission import Admission
+from kvstore.kvd.cache_writer.admission import Admission
 
 _NO_STATE: Final = (0,) * STATE_WORDS
 

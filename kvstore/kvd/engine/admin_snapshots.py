@@ -1,16 +1,12 @@
 """Snapshots that operators download in chunks, while the underlying state stays frozen."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import AsyncIterator, Callable
+from typing import Final, Protocol
 
 from kvstore._generated import admin, kv
 from kvstore.kvd.engine.errors import NodeError, busy_error
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
 
 _MAX_SNAPSHOTS: Final = 2
 """Maximum number of open snapshots. Each delays the compaction of the revisions in it."""

@@ -1,17 +1,10 @@
 """The errors that a node returns, with advice for the caller."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from kvstore._generated import kv
-from kvstore.kvd.engine.results import spare_voters
+from kvstore.kvd.engine.results import MemberView, spare_voters
 from kvstore.kvd.mvcc.command_results import RequestError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvstore.kvd.engine.results import MemberView
 
 
 class NodeError(RequestError):

@@ -5,17 +5,13 @@ group (cgroups(7)) that reaches its limit, such as a container, pod or service. 
 as free memory, because the kernel can drop them at any time. Shared memory does not.
 """
 
-from __future__ import annotations
-
 import os
 import sys
+from collections.abc import Iterator
 from enum import IntEnum
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from typing import Final, NamedTuple
 
 _PAGE_SIZE: Final = os.sysconf("SC_PAGE_SIZE")
 _CGROUP_ROOT: Final = Path("/sys/fs/cgroup")

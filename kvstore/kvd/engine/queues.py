@@ -5,22 +5,18 @@ loop. Both serve connections round-robin, so that one with many calls delays onl
 identifies a connection. No queue is ever full, because the server limits the calls in progress.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 
 import msgspec
 
 from kvstore.kvd.engine.errors import deadline_error
 from kvstore.kvd.mvcc.command_results import RequestError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 Item = TypeVar("Item")
 

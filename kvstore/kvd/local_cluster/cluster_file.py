@@ -3,18 +3,14 @@
 `kvctl snapshot restore` writes it, too. So this module works on all systems, unlike `directory`.
 """
 
-from __future__ import annotations
-
 import json
 import os
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
 
 from _sunrpc_stdlib.cmdline import replace_atomically
 from _sunrpc_stdlib.directories import sync_directory
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from pathlib import Path
 
 CLUSTER_FILE: Final = "cluster.json"
 

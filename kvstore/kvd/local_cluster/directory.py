@@ -27,13 +27,15 @@ import signal
 import stat
 import subprocess
 import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from math import inf
 from pathlib import Path
 from shlex import quote
+from socket import socket
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from _sunrpc_stdlib.directories import state_directory, sync_directory
 from _sunrpc_stdlib.guards.probes import exists, is_dir, is_file
@@ -52,10 +54,6 @@ from kvstore.kvd.storage.errors import DirectoryLockedError, directory_error_mes
 from kvstore.kvd.storage.segment_format import segment_number
 from kvstore.kvd.storage.vfs import OsVfs
 from rpcgen_py import TlsOptions
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from socket import socket
 
 TLS_DIRECTORY: Final = "tls"
 _CHECKSUMS: Final = "checksums"

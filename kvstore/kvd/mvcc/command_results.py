@@ -8,17 +8,15 @@ change one, add a command version.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import chain
-from typing import TYPE_CHECKING, Final, TypeAlias, assert_never
+from typing import Final, TypeAlias, assert_never
 
 import msgspec
 
 from _sunrpc_stdlib.pickling import PicklableError
 from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 
 class RequestError(PicklableError):

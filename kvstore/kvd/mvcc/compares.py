@@ -1,19 +1,13 @@
 """The comparisons of a transaction, as in etcd."""
 
-from __future__ import annotations
-
 import operator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.item import to_int64
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.mvcc.keyspace import bounds
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.mvcc.keyspace import Bounds
+from kvstore.kvd.mvcc.keyspace import Bounds, bounds
 
 _RELATIONS: Final[dict[int, Callable[[int | bytes, int | bytes], bool]]] = {
     kv.KV_EQUAL: operator.eq,

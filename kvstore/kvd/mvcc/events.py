@@ -1,18 +1,12 @@
 """Watch events: the changes in a namespace, starting at a given position."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from itertools import chain
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from kvstore._generated import kv
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.mvcc.keyspace import bounds, covers
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from kvstore.kvd.mvcc.keyspace import Bounds, ChangeHistory
+from kvstore.kvd.mvcc.keyspace import Bounds, ChangeHistory, bounds, covers
 
 WATCH_FLAGS: Final = (
     kv.KV_PREVIOUS

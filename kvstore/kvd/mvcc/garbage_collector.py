@@ -3,16 +3,12 @@
 Compaction only raises `compacted_revision`. The collector then removes old versions in steps.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator
+from typing import Final
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from kvstore._generated import kv
-    from kvstore.kvd.mvcc.keyspace import Keyspace
+from kvstore._generated import kv
+from kvstore.kvd.mvcc.keyspace import Keyspace
 
 MAX_CHANGES_BYTES: Final = 4 << 20
 """Maximum memory for the keys of compacted changes, in bytes."""

@@ -21,10 +21,11 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import product
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from kvstore import lock_keys
 from kvstore._generated import kv
@@ -32,9 +33,6 @@ from kvstore.item import prefix_end
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.lock_queues import LockQueues
 from kvstore.kvd.mvcc.sorted_map import SortedMap
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
 
 Bounds: TypeAlias = "tuple[bytes, bytes | None]"
 """The first key, and the first key after the range, or None if it has no end."""

@@ -3,13 +3,12 @@
 The leader proposes a command that ends the expired leases. Applying it deletes their keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from kvstore._generated import kv
 from kvstore.item import LEASE_OF_KEYS
@@ -17,9 +16,6 @@ from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import snapshot
 from kvstore.kvd.mvcc.command_results import LEASE_TTL_MAX_MS, LEASES_MAX, TTL_MIN_MS, RequestError
 from kvstore.kvd.mvcc.sorted_map import SortedMap
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping
 
 WORK_MAX: Final = kv.KV_CHANGE_KEYS_MAX
 """Maximum number of keys that any command deletes in one step. No lease has more keys."""

@@ -4,19 +4,13 @@ A waiter looks for the key just ahead of its own, and an observer for the first 
 them without reading the whole queue.
 """
 
-from __future__ import annotations
-
+from collections.abc import Container, Iterable
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
+from kvstore._generated import kv
 from kvstore.kvd.mvcc.sorted_map import SortedMap
 from kvstore.lock_keys import queue_prefix_of
-
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
-
-    from kvstore._generated import kv
 
 
 class LockQueues:

@@ -4,11 +4,10 @@ The node that proposes a command checks it first. This keeps invalid commands ou
 gives the client an early error. The state machine does not rely on these checks.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeVar, assert_never
+from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar, assert_never
 
 from msgspec.structs import replace
 
@@ -20,9 +19,6 @@ from kvstore.kvd.mvcc.compares import check_compare
 from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY, bounds, positions_in
 from kvstore.kvd.mvcc.leases import check_ttl, leases_of_puts
 from kvstore.lock_keys import PREFIX, belongs_to_lease, lock_names
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 PUT_FLAGS: Final = kv.KV_PREVIOUS | kv.KV_KEEP_VALUE | kv.KV_KEEP_LEASE
 DELETE_FLAGS: Final = kv.KV_PREVIOUS

@@ -1,15 +1,10 @@
 """The cluster's members: their addresses, and the ids of their data directories."""
 
-from __future__ import annotations
-
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from kvstore.kvd._generated import raft
 from rpcgen_py.errors import XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 
 def members_of(conf_state: raft.conf_state) -> frozenset[int]:

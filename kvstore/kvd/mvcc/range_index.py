@@ -9,16 +9,13 @@ node knows the highest stop below it. Random priorities keep the tree balanced, 
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from kvstore._generated import kv
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from kvstore.kvd.mvcc.keyspace import Bounds
+from kvstore.kvd.mvcc.keyspace import Bounds
 
 Value = TypeVar("Value")
 

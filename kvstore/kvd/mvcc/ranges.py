@@ -11,24 +11,29 @@ or last keys in the queue of a lock.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Iterable, Sequence
 from heapq import merge
 from itertools import islice
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.item import prefix_end
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.mvcc.keyspace import bounds, covers, is_collectable, items_at, newest_of
+from kvstore.kvd.mvcc.keyspace import (
+    Bounds,
+    Keyspace,
+    Versions,
+    bounds,
+    covers,
+    is_collectable,
+    items_at,
+    newest_of,
+)
 from kvstore.lock_keys import queue_prefix_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from kvstore.kvd.mvcc.keyspace import Bounds, Keyspace, Versions
 
 DEFAULT_LIMIT: Final = 1000
 """The number of items in a reply if the caller sets no limit."""

@@ -12,13 +12,15 @@ caller who has the most loses one. So nobody can take the sessions that others n
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
+from collections.abc import Iterable
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from kvstore._generated import kv
+from kvstore.kvd._generated import command as commands
 from kvstore.kvd.mvcc.command_results import (
     COMPACTED_RESULT_BYTES_MAX,
     RESULT_BYTES_MAX,
@@ -26,18 +28,13 @@ from kvstore.kvd.mvcc.command_results import (
     SEQUENCE_REUSED,
     SESSION_RESULT_BYTES_MAX,
     SESSION_RESULTS_MAX,
+    CommandResult,
     ErrorResult,
     PutDone,
     TxnDone,
     items_of,
     rejection_result,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from kvstore.kvd._generated import command as commands
-    from kvstore.kvd.mvcc.command_results import CommandResult
 
 ABANDONED_AFTER: Final = 600
 """Seconds without a change after which a session may be evicted, however few its caller has."""

@@ -9,7 +9,7 @@ import struct
 from io import BytesIO
 from itertools import chain, compress, groupby
 from operator import attrgetter, is_, le, lt
-from typing import TYPE_CHECKING, Final, NamedTuple, assert_never
+from typing import Final, NamedTuple, assert_never
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import snapshot
@@ -19,16 +19,13 @@ from kvstore.kvd.mvcc.command_results import (
     SESSIONS_MAX,
     from_record,
 )
-from kvstore.kvd.mvcc.keyspace import ChangeHistory, Keyspace, newest_of
+from kvstore.kvd.mvcc.keyspace import ChangeHistory, Keyspace, Versions, newest_of
 from kvstore.kvd.mvcc.leases import Leases
 from kvstore.kvd.mvcc.log_commands import FEATURE_LEVEL_MAX
 from kvstore.kvd.mvcc.members import members_match
 from kvstore.kvd.mvcc.sessions import Session
 from kvstore.kvd.mvcc.versioned_store import VersionedStore
 from rpcgen_py.errors import XdrError
-
-if TYPE_CHECKING:
-    from kvstore.kvd.mvcc.keyspace import Versions
 
 
 class MalformedSnapshotError(Exception):

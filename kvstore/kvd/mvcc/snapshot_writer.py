@@ -10,27 +10,21 @@ nodes. So nodes can also compare hashes of them (`content_hash`). `snapshot_read
 and interfaces/snapshot.x describes their records.
 """
 
-from __future__ import annotations
-
 import struct
+from collections.abc import Generator, Iterator, Sequence
 from hashlib import sha256
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
+from kvstore._generated import kv
 from kvstore.kvd._generated import raft, snapshot
 from kvstore.kvd.mvcc.command_results import to_record
-from kvstore.kvd.mvcc.keyspace import items_at, newest_of
+from kvstore.kvd.mvcc.keyspace import Keyspace, items_at, newest_of
 from kvstore.kvd.mvcc.ranges import revision_to_read
-
-if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, Sequence
-
-    from kvstore._generated import kv
-    from kvstore.kvd.mvcc.keyspace import Keyspace
-    from kvstore.kvd.mvcc.sessions import Session
-    from kvstore.kvd.mvcc.versioned_store import VersionedStore
+from kvstore.kvd.mvcc.sessions import Session
+from kvstore.kvd.mvcc.versioned_store import VersionedStore
 
 PIECE_MAX: Final = 128 << 10
 """The maximum size of a piece in bytes."""

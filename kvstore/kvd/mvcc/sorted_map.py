@@ -10,11 +10,9 @@ much faster than one by one.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+from typing import Any, Final, Generic, TypeVar
 
 Key = TypeVar("Key", bytes, int)
 Value = TypeVar("Value")

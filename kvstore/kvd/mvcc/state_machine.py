@@ -1,9 +1,8 @@
 """The replicated state machine, which only log entries can change."""
 
-from __future__ import annotations
-
+from collections.abc import Generator, Iterable, Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, ClassVar, Final, Self, assert_never
+from typing import ClassVar, Final, Self, assert_never
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
@@ -33,9 +32,6 @@ from kvstore.kvd.mvcc.snapshot_reader import SnapshotReader
 from kvstore.kvd.mvcc.snapshot_writer import ITEM_OVERHEAD, FrozenState, content_hash
 from kvstore.kvd.mvcc.terms import TermHistory
 from kvstore.kvd.mvcc.versioned_store import VersionedStore
-
-if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Mapping
 
 NO_MEMBERS: Final = raft.conf_state((), (), (), (), unused_3=False)
 """The configuration of a cluster without members."""

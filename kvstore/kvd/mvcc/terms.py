@@ -8,12 +8,10 @@ others in their place.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterator
+from typing import NamedTuple
 
 from kvstore.kvd._generated import raft
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 def pack_timestamp(unix_ns: int) -> bytes:

@@ -7,8 +7,9 @@ lists of operations. If all comparisons hold, the first list is applied, otherwi
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Final, assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -26,8 +27,8 @@ from kvstore.kvd.mvcc.command_results import (
 )
 from kvstore.kvd.mvcc.compares import check_compare, holds_for
 from kvstore.kvd.mvcc.garbage_collector import GarbageCollector
-from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY, Keyspace, bounds, covers, newest_of
-from kvstore.kvd.mvcc.leases import Leases, unknown_lease_error
+from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY, Bounds, Keyspace, bounds, covers, newest_of
+from kvstore.kvd.mvcc.leases import LeasedKey, Leases, unknown_lease_error
 from kvstore.kvd.mvcc.log_commands import KeyChange, leases_of
 from kvstore.kvd.mvcc.ranges import (
     DEFAULT_LIMIT,
@@ -38,13 +39,6 @@ from kvstore.kvd.mvcc.ranges import (
     revision_to_read,
 )
 from kvstore.lock_keys import outside_lock_keys
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
-
-    from kvstore.kvd.mvcc.keyspace import Bounds
-    from kvstore.kvd.mvcc.leases import LeasedKey
-
 
 _PUT: Final = commands.command_change_COMMAND_PUT
 

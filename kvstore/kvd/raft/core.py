@@ -9,9 +9,7 @@ voter. So does a leader without a majority. Each role object lives for at most o
 is ever reset.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.election import Candidate, answer_candidate
@@ -20,17 +18,11 @@ from kvstore.kvd.raft.follower import Follower
 from kvstore.kvd.raft.leader import Leader
 from kvstore.kvd.raft.log import Log
 from kvstore.kvd.raft.members import NOBODY
-from kvstore.kvd.raft.messages import CLAIMS_LEADERSHIP, check_form
-from kvstore.kvd.raft.options import Observer
+from kvstore.kvd.raft.messages import CLAIMS_LEADERSHIP, Message, check_form
+from kvstore.kvd.raft.options import Observer, RaftOptions, SavedLog
 from kvstore.kvd.raft.output import Output, Status
+from kvstore.kvd.raft.replicator import Replicator
 from kvstore.kvd.raft.state import State
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-
-    from kvstore.kvd.raft.messages import Message
-    from kvstore.kvd.raft.options import RaftOptions, SavedLog
-    from kvstore.kvd.raft.replicator import Replicator
 
 
 class Raft:

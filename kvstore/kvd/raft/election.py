@@ -13,16 +13,10 @@ change, and no leader is left to announce it. So each side tells the other what 
 voter in its reply, and a candidate in a `commit_notice` to a voter that has refused.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.members import NOBODY
-
-if TYPE_CHECKING:
-    from kvstore.kvd.raft.messages import Message
-    from kvstore.kvd.raft.state import State
+from kvstore.kvd.raft.messages import Message
+from kvstore.kvd.raft.state import State
 
 
 class Candidate:

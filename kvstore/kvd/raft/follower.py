@@ -1,18 +1,13 @@
 """The follower, which makes its log a copy of the leader's (§3.5). A learner is one, too."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, assert_never
+from typing import assert_never
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.errors import LogConflictError
 from kvstore.kvd.raft.members import NOBODY
-from kvstore.kvd.raft.messages import FromLeader
+from kvstore.kvd.raft.messages import FromLeader, Message
 from kvstore.kvd.raft.output import ReadPermit
-
-if TYPE_CHECKING:
-    from kvstore.kvd.raft.messages import Message
-    from kvstore.kvd.raft.state import State
+from kvstore.kvd.raft.state import State
 
 
 class Follower:

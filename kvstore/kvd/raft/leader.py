@@ -4,10 +4,9 @@ A client waits only for a majority. So entries and reads go at once only to the 
 and a new commit index goes to none. The rest is sent in batches, by `send_postponed`.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING, Final, assert_never
+from collections.abc import Sequence
+from typing import Final, assert_never
 
 import msgspec
 
@@ -18,15 +17,10 @@ from kvstore.kvd.raft.errors import (
     ProposalDroppedError,
 )
 from kvstore.kvd.raft.members import NOBODY, changed_members
-from kvstore.kvd.raft.messages import ToLeader
+from kvstore.kvd.raft.messages import Message, ToLeader
 from kvstore.kvd.raft.output import ReadPermit
 from kvstore.kvd.raft.replicator import Replicator
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvstore.kvd.raft.messages import Message
-    from kvstore.kvd.raft.state import State
+from kvstore.kvd.raft.state import State
 
 _MAX_READS: Final = 4096
 """The number of waiting reads above which the oldest are dropped."""

@@ -6,20 +6,15 @@ Two rows of marks move along it, each the index of the last entry in that state:
     applied <= applying <= committed <= last_index       the way to the state machine
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.errors import InvariantError, LogConflictError
 from kvstore.kvd.raft.messages import ENTRY_OVERHEAD
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 
 class Log:

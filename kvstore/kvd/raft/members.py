@@ -15,15 +15,11 @@ does not think of itself as a voter, and it and the candidate tell each other wh
 (`election`).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from typing import Final
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.errors import InvalidConfChangeError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 NOBODY: Final = 0
 

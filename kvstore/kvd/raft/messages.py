@@ -4,19 +4,15 @@ A peer may be faulty even if it knows the cluster key. The checks keep it from c
 structure or exhausting a counter. They cannot expose a plausible lie, such as a second vote.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
+from typing import Any, Final, TypeAlias, get_args
 
 from msgspec.structs import astuple
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.errors import MalformedMessageError
 from kvstore.kvd.raft.members import NOBODY, is_valid_group
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 FromLeader: TypeAlias = (
     raft.append | raft.heartbeat | raft.read_reply | raft.install_snapshot | raft.take_over

@@ -1,16 +1,11 @@
 """The results of a core: work for its driver, and copies of its state."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 import msgspec
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvstore.kvd._generated import raft
-    from kvstore.kvd.raft.messages import Message
+from kvstore.kvd._generated import raft
+from kvstore.kvd.raft.messages import Message
 
 
 class Write(msgspec.Struct, frozen=True):

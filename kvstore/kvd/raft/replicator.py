@@ -7,17 +7,11 @@ names. If that place is no longer in memory, the attempt begins with a snapshot.
 is stuck, an empty append goes out with each heartbeat to provoke an acceptance or a rejection.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from kvstore.kvd._generated import raft
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvstore.kvd.raft.state import State
+from kvstore.kvd.raft.state import State
 
 
 class Replicator:

@@ -9,23 +9,16 @@ for proof of lost data. The hard state has both in one record. Snapshots are fil
 until the term is stored, a node neither applies entries nor gives the leader cause to send it one.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.errors import LogDamagedError
+from kvstore.kvd.raft.log import Log
 from kvstore.kvd.raft.members import NOBODY
-from kvstore.kvd.raft.output import Write
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from kvstore.kvd.raft.log import Log
-    from kvstore.kvd.raft.messages import Message
-    from kvstore.kvd.raft.options import RaftOptions
-    from kvstore.kvd.raft.output import ReadPermit
+from kvstore.kvd.raft.messages import Message
+from kvstore.kvd.raft.options import RaftOptions
+from kvstore.kvd.raft.output import ReadPermit, Write
 
 
 class State:

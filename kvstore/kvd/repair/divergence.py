@@ -5,9 +5,8 @@ Then there are two histories with the same beginning. The newer one is kept, and
 changes are merged into it, except for keys that both have changed since they diverged.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,14 +14,9 @@ from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
 from kvstore.kvd.mvcc.keyspace import CLUSTER, newest_of
 from kvstore.kvd.mvcc.log_commands import cluster_command
+from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.mvcc.terms import TermHistory
-from kvstore.kvd.repair.restore import read_state
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-    from kvstore.kvd.repair.restore import RecoverySource
+from kvstore.kvd.repair.restore import RecoverySource, read_state
 
 
 def group_by_history(sources: Sequence[RecoverySource]) -> list[list[RecoverySource]]:

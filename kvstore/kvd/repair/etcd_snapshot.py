@@ -7,11 +7,8 @@ page has a header of 16 bytes, followed by elements of 16 bytes in the order of 
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import BinaryIO
+from collections.abc import Iterator
+from typing import Any, BinaryIO, Final
 
 _BRANCH_PAGE: Final = 1
 """The flag of a page whose elements point to other pages."""

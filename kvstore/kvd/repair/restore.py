@@ -26,9 +26,11 @@ import os
 import secrets
 import shutil
 import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -59,19 +61,12 @@ from kvstore.kvd.storage.errors import CorruptionError, LogNotFoundError, WrongO
 from kvstore.kvd.storage.layout import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
 from kvstore.kvd.storage.recovery import LogReader, salvage
 from kvstore.kvd.storage.segment_format import LogOwner
-from kvstore.kvd.storage.snapshots import SnapshotStore, cluster_of_snapshots
-from kvstore.kvd.storage.stored_log import SnapshotPoint
+from kvstore.kvd.storage.snapshots import SnapshotFile, SnapshotStore, cluster_of_snapshots
+from kvstore.kvd.storage.stored_log import SnapshotPoint, StoredLog
 from kvstore.kvd.storage.vfs import BINARY, OsFile, OsVfs
 from kvstore.kvd.storage.wal import Wal
 from rpcgen_py import parse_address
 from rpcgen_py.errors import XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-    from pathlib import Path
-
-    from kvstore.kvd.storage.snapshots import SnapshotFile
-    from kvstore.kvd.storage.stored_log import StoredLog
 
 REVISIONS_PER_SECOND: Final = 1_000_000
 """Revisions to count for each second since 1970. No cluster makes that many changes per second."""

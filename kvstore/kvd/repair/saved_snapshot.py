@@ -6,17 +6,16 @@ A snapshot of etcd is saved unchanged, so that etcd's own tools can read the fil
 when a node has come back empty, it is kept under another name.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import os
 import re
 import struct
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import chain, count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, BinaryIO, Final, TypeAlias
 
 from _sunrpc_stdlib.cmdline import replace_atomically, resolve_output
 from _sunrpc_stdlib.directories import sync_directory
@@ -24,10 +23,6 @@ from _sunrpc_stdlib.guards.probes import is_file
 from kvstore.errors import InvalidRequestError
 from kvstore.kvd.repair.etcd_snapshot import read_members_and_revision
 from rpcgen_py.errors import XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from typing import BinaryIO
 
 _NAME: Final = b"sunrpc-kv snapshot"
 """The first bytes in all versions of the format."""

@@ -1,31 +1,26 @@
 """The data directory of a node: its lock, its start counter, and its cluster membership."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, NamedTuple
+from pathlib import Path
+from typing import NamedTuple
 
 from _sunrpc_stdlib.guards.probes import exists
+from kvstore.kvd.config import NodeConfig
 from kvstore.kvd.engine.cluster.node.recovery import read_owner
 from kvstore.kvd.engine.cluster.peers.discovery import MemberRefusedError, StartupError
 from kvstore.kvd.storage import layout
 from kvstore.kvd.storage.directory import (
+    DirectoryIdentity,
     DirectoryLock,
+    ExpectedLog,
     next_incarnation,
     was_started,
     write_expected_log,
 )
 from kvstore.kvd.storage.errors import CorruptionError, StorageError
 from kvstore.kvd.storage.recovery import read_log, stored_identity
-from kvstore.kvd.storage.vfs import OsVfs
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kvstore.kvd.config import NodeConfig
-    from kvstore.kvd.storage.directory import DirectoryIdentity, ExpectedLog
-    from kvstore.kvd.storage.segment_format import LogOwner
-    from kvstore.kvd.storage.vfs import Vfs
+from kvstore.kvd.storage.segment_format import LogOwner
+from kvstore.kvd.storage.vfs import OsVfs, Vfs
 
 
 class Directory(NamedTuple):

@@ -1,19 +1,14 @@
 """The environment variables of `kvd`: `KVD_DATA_DIR` for `--data-dir`, and so on."""
 
-from __future__ import annotations
-
 import os
 import re
-from argparse import SUPPRESS, ArgumentTypeError, Namespace
-from typing import TYPE_CHECKING, Final, NoReturn
+from argparse import SUPPRESS, Action, ArgumentTypeError, Namespace
+from collections.abc import Mapping, Sequence
+from typing import Final, NoReturn
 
 from _sunrpc_stdlib.cmdline import OneLineErrorParser, did_you_mean, flag
 from _sunrpc_stdlib.cmdline.variables import read_variable
 from kvstore.kvd.config import KVD_PREFIX
-
-if TYPE_CHECKING:
-    from argparse import Action
-    from collections.abc import Mapping, Sequence
 
 _OPTION: Final = re.compile(r"(--[a-z-]+)(?:/--[a-z-]+)?")
 """An option in an error message. `argparse` adds its second name after a slash."""

@@ -1,31 +1,25 @@
 """A node that keeps its data in an existing etcd cluster. It has no files of its own."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd.engine.cluster.peers.discovery import StartupError
+from kvstore.kvd.engine.etcd import EtcdOptions
 from kvstore.kvd.engine.etcd.client import EtcdClient
 from kvstore.kvd.engine.etcd.engine import EtcdEngine
 from kvstore.kvd.engine.etcd.errors import PermissionDeniedError
 from kvstore.kvd.engine.etcd.operations import EtcdOperations
+from kvstore.kvd.engine.interface import StatusSource
 from kvstore.kvd.mvcc.command_results import RequestError, TxnDone
 from kvstore.kvd.mvcc.log_commands import replace_policy
 from kvstore.kvd.server.listeners import load_certificates
-from kvstore.kvd.server.process import POLICY_IGNORED, load_cluster_key
+from kvstore.kvd.server.logs import StatusOutput
+from kvstore.kvd.server.options import KvdOptions
+from kvstore.kvd.server.process import POLICY_IGNORED, Frontend, load_cluster_key
 from kvstore.kvd.service.policy import read_policy
-
-if TYPE_CHECKING:
-    from contextlib import AsyncExitStack
-    from pathlib import Path
-
-    from kvstore.kvd.engine.etcd import EtcdOptions
-    from kvstore.kvd.engine.interface import StatusSource
-    from kvstore.kvd.server.logs import StatusOutput
-    from kvstore.kvd.server.options import KvdOptions
-    from kvstore.kvd.server.process import Frontend
 
 POLICY_TIMEOUT: Final = 5.0
 """Timeout in seconds for storing the initial policy."""

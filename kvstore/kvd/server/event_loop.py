@@ -1,16 +1,12 @@
 """Setup for a node's process: event loop, garbage collector and file descriptor limit."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import resource
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Coroutine
+from typing import Any, Final, TypeVar
 
 from rpcgen_py.lowlevel import BACKLOG
-
-if TYPE_CHECKING:
-    from collections.abc import Coroutine
 
 T = TypeVar("T")
 

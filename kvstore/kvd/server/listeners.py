@@ -1,17 +1,19 @@
 """The addresses that a node listens on and advertises, and the credentials that it accepts."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os
 import socket
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from kvstore.kvd.engine.addresses import format_address, is_loopback, is_unspecified
 from kvstore.kvd.engine.cluster.peers.discovery import StartupError
+from kvstore.kvd.server.options import KvdOptions
+from kvstore.kvd.service.kv_service import KvService
 from kvstore.kvd.service.local_users import (
     EVERYBODY,
     OPEN_WARNING,
@@ -19,19 +21,17 @@ from kvstore.kvd.service.local_users import (
     can_identify_users,
     resolve_users,
 )
-from rpcgen_py import default_flavors, parse_address
+from rpcgen_py import (
+    Address,
+    AsyncServer,
+    ProtectingServerAuth,
+    ServerAuth,
+    TlsOptions,
+    default_flavors,
+    parse_address,
+)
 from rpcgen_py.errors import ConnectError, UnknownHostError
-from rpcgen_py.lowlevel import resolve_async
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-    from pathlib import Path
-
-    from kvstore.kvd.server.options import KvdOptions
-    from kvstore.kvd.service.kv_service import KvService
-    from rpcgen_py import Address, AsyncServer, ProtectingServerAuth, ServerAuth, TlsOptions
-    from rpcgen_py.lowlevel import TlsContexts
-
+from rpcgen_py.lowlevel import TlsContexts, resolve_async
 
 log = logging.getLogger(__name__)
 

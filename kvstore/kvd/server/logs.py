@@ -14,19 +14,15 @@ import socket
 import stat
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from io import FileIO
 from queue import Full, Queue
 from select import select
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, TextIO
 
 from _sunrpc_stdlib.rate_limited_log import RateLimitFilter
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import TextIO
-
 
 FIELDS: Final = (
     "node_id",

@@ -1,13 +1,12 @@
 """The command `kvd`."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys
 import threading
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from _sunrpc_stdlib.entry_points import replace_closed_streams
 from _sunrpc_stdlib.guards.probes import exists
@@ -18,19 +17,12 @@ from kvstore.kvd.engine.memory import memory_limit
 from kvstore.kvd.server.environment import name_variable
 from kvstore.kvd.server.event_loop import run_in_loop
 from kvstore.kvd.server.listeners import ListenError, accepted_flavors, load_certificates
-from kvstore.kvd.server.logs import StatusOutput, configure
-from kvstore.kvd.server.options import parse
-from kvstore.kvd.server.process import load_cluster_key, run
+from kvstore.kvd.server.logs import BackgroundLogHandler, StatusOutput, configure
+from kvstore.kvd.server.options import KvdOptions, parse
+from kvstore.kvd.server.process import Backend, load_cluster_key, run
 from kvstore.kvd.service.policy import PolicyError, read_policy
 from kvstore.kvd.storage.errors import CorruptionError, StorageError, directory_error_message
 from rpcgen_py.errors import RpcError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvstore.kvd.server.logs import BackgroundLogHandler
-    from kvstore.kvd.server.options import KvdOptions
-    from kvstore.kvd.server.process import Backend
 
 log = logging.getLogger(__name__)
 

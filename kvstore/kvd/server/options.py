@@ -1,12 +1,11 @@
 """The options of `kvd`, and the node settings derived from them."""
 
-from __future__ import annotations
-
 import math
 import os
-from argparse import ArgumentTypeError
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import Struct, convert
 from msgspec.structs import replace
@@ -36,11 +35,6 @@ from kvstore.kvd.service.toml_text import parse_toml
 from rpcgen_py import Address, TlsOptions, parse_address
 from rpcgen_py.lowlevel import listening_address, split_inherited
 from rpcgen_py.security_arguments import add_server_tls, server_tls
-
-if TYPE_CHECKING:
-    from argparse import Namespace
-    from collections.abc import Mapping, Sequence
-
 
 _MIN_CACHE_SIZE: Final = 128 << 10
 _MAX_DEFAULT_CACHE_SIZE: Final = 32 << 20

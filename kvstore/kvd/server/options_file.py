@@ -1,18 +1,13 @@
 """The options files of `kvd`: `@FILE` stands for the options in a file, one on each line."""
 
-from __future__ import annotations
-
 import re
 import sys
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from _sunrpc_stdlib.cmdline import OneLineErrorParser
 from _sunrpc_stdlib.text_files import check_text, decode_text, read_limited
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from _sunrpc_stdlib.cmdline import OneLineErrorParser
 
 MAX_FILE_SIZE: Final = 1 << 16
 """Maximum size in bytes of an options file, and of the login for etcd."""

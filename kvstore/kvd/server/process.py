@@ -12,15 +12,17 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from _sunrpc_stdlib.guards.probes import exists
 from kvstore.cluster_key import ClusterKeyError, default_key_file, make_key
-from kvstore.kvd.config import PLAIN_TCP_WARNING
+from kvstore.kvd.config import PLAIN_TCP_WARNING, EngineConfig
 from kvstore.kvd.engine.addresses import format_address
 from kvstore.kvd.engine.cluster.peers.connection import PEER_RECORD_MAX
-from kvstore.kvd.engine.interface import start_background_task
+from kvstore.kvd.engine.interface import StatusSource, start_background_task
 from kvstore.kvd.server.event_loop import raise_connection_limit
 from kvstore.kvd.server.http_listener import HttpListener
 from kvstore.kvd.server.listeners import (
@@ -31,23 +33,15 @@ from kvstore.kvd.server.listeners import (
     reserve_ports,
     warn_if_open,
 )
-from kvstore.kvd.server.logs import sd_notify
+from kvstore.kvd.server.logs import StatusOutput, sd_notify
+from kvstore.kvd.server.options import KvdOptions
 from kvstore.kvd.server.rpc_server import create_server
 from kvstore.kvd.server.rpcbind_entries import create_entries
 from kvstore.kvd.service.admin import AdminService
 from kvstore.kvd.service.health import Outage, ProcessHealth, still_starting_error
 from kvstore.kvd.service.kv_service import KvService
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-    from pathlib import Path
-
-    from kvstore.kvd.config import EngineConfig
-    from kvstore.kvd.engine.interface import StatusSource
-    from kvstore.kvd.server.logs import StatusOutput
-    from kvstore.kvd.server.options import KvdOptions
-    from rpcgen_py import Address, AsyncServer
-    from rpcgen_py.lowlevel import TlsContexts
+from rpcgen_py import Address, AsyncServer
+from rpcgen_py.lowlevel import TlsContexts
 
 T = TypeVar("T")
 

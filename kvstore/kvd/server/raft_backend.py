@@ -6,9 +6,10 @@ import asyncio
 import logging
 import os
 import time
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore._generated import admin, kv
 from kvstore.kvd._generated import raft
@@ -31,6 +32,7 @@ from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.interface import start_background_task
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.server.data_dir import (
+    Directory,
     address_claimed_message,
     create_marker,
     is_joining,
@@ -40,7 +42,14 @@ from kvstore.kvd.server.data_dir import (
     removed_message,
 )
 from kvstore.kvd.server.listeners import ListenError, check_resolves, load_certificates
-from kvstore.kvd.server.process import POLICY_IGNORED, load_cluster_key, warn_of_other_owner
+from kvstore.kvd.server.logs import StatusOutput
+from kvstore.kvd.server.options import KvdOptions
+from kvstore.kvd.server.process import (
+    POLICY_IGNORED,
+    Frontend,
+    load_cluster_key,
+    warn_of_other_owner,
+)
 from kvstore.kvd.service.admin import ClusterOperations
 from kvstore.kvd.service.forwarding import LeaderForwarder, execute_forwarded_call
 from kvstore.kvd.service.health import Outage
@@ -49,15 +58,6 @@ from kvstore.kvd.service.policy import PolicyError, read_policy
 from kvstore.kvd.service.procedures import STATUS
 from kvstore.kvd.storage.layout import CLAIMED_MARKER, JOINING_MARKER, REMOVED_MARKER
 from rpcgen_py.errors import RpcError, XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
-    from contextlib import AsyncExitStack
-
-    from kvstore.kvd.server.data_dir import Directory
-    from kvstore.kvd.server.logs import StatusOutput
-    from kvstore.kvd.server.options import KvdOptions
-    from kvstore.kvd.server.process import Frontend
 
 log = logging.getLogger(__name__)
 

@@ -4,17 +4,13 @@ These limits also bound the queues in which calls wait for the log, the leader o
 one is reached, the server stops reading further calls. So callers wait, and get no error.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from kvstore.kvd.config import MAX_WATCHES
 from kvstore.kvd.engine.memory import Share
 from kvstore.kvd.service.limits import Limit, record_reached
 from rpcgen_py.lowlevel import TunableServer
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 MAX_CALLS: Final = 8192
 """Maximum number of calls in progress, other than watches. A new change may wait behind all of

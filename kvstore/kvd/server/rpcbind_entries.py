@@ -15,28 +15,22 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from kvstore._generated import admin, kv
-from kvstore.kvd.engine.interface import start_background_task
+from kvstore.kvd.engine.interface import NodeView, start_background_task
 from kvstore.kvd.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.kvd.local_cluster.processes import running_clusters
-from rpcgen_py import TlsOptions, connect, parse_address
+from kvstore.kvd.server.logs import StatusOutput
+from kvstore.kvd.server.options import KvdOptions
+from rpcgen_py import Address, Service, TlsOptions, connect, parse_address
 from rpcgen_py.errors import RpcError
-from rpcgen_py.lowlevel import SharedRegistration
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
-    from pathlib import Path
-
-    from kvstore.kvd.engine.interface import NodeView
-    from kvstore.kvd.server.logs import StatusOutput
-    from kvstore.kvd.server.options import KvdOptions
-    from rpcgen_py import Address, Service
-    from rpcgen_py.lowlevel import RegisteredServer
+from rpcgen_py.lowlevel import RegisteredServer, SharedRegistration
 
 log = logging.getLogger(__name__)
 

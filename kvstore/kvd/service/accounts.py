@@ -6,28 +6,23 @@ accepts a new token, and changing the password invalidates it. Each call extends
 only at the node that gets the call, and only in its memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import secrets
 import time
 from base64 import b64decode, b64encode
 from collections import Counter, OrderedDict
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import scrypt
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
 from _sunrpc_stdlib.pickling import PicklableError
 from kvstore.kvd.service.policy import AccountIdentity, host_group
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from rpcgen_py import Peer
+from rpcgen_py import Peer
 
 TOKEN_SECONDS: Final = 3600
 """Seconds for which a token stays valid after the login, and after each call."""

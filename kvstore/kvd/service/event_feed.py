@@ -9,29 +9,22 @@ A change costs the same however many subscriptions there are to other keys. The 
 slices, so that thousands of subscriptions to one key do not hold up heartbeats and other calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections import defaultdict
+from collections.abc import Callable, Iterator
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore._generated import kv
-from kvstore.kvd.engine.interface import future_callback, start_background_task
+from kvstore.kvd.engine.interface import Engine, future_callback, start_background_task
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.mvcc.keyspace import bounds
+from kvstore.kvd.mvcc.keyspace import Bounds, bounds
 from kvstore.kvd.mvcc.range_index import RangeIndex
 from kvstore.kvd.service.in_process_calls import HEADER
 from rpcgen_py import rate_limited_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from kvstore.kvd.engine.interface import Engine
-    from kvstore.kvd.mvcc.keyspace import Bounds
 
 log = rate_limited_logger(__name__)
 

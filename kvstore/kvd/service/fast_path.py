@@ -39,29 +39,23 @@ replaced since, and the get would return an old value.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from struct import Struct
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from kvstore._generated import kv
 from kvstore.kvd.engine.errors import NodeError
+from kvstore.kvd.engine.interface import NodeView, ReadIndexBatch, ReadItem
+from kvstore.kvd.mvcc.keyspace import Bounds
 from kvstore.kvd.mvcc.log_commands import ANY_POLICY
-from kvstore.kvd.service.policy import EVERYTHING, PROVED
+from kvstore.kvd.service.policy import EVERYTHING, PROVED, Policy
 from kvstore.kvd.service.procedures import GET
-from kvstore.kvd.service.requests import reply_header
-from rpcgen_py.lowlevel import LAST, PLAIN_SUCCESS, Call
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.engine.interface import NodeView, ReadIndexBatch, ReadItem
-    from kvstore.kvd.mvcc.keyspace import Bounds
-    from kvstore.kvd.service.policy import Policy
-    from kvstore.kvd.service.requests import Request, RequestTracker
-    from rpcgen_py.lowlevel import ServerStream
+from kvstore.kvd.service.requests import Request, RequestTracker, reply_header
+from rpcgen_py.lowlevel import LAST, PLAIN_SUCCESS, Call, ServerStream
 
 MAX_WAIT: Final = 0.5
 """Seconds after which gets take the slow path. A round normally takes one network round trip."""

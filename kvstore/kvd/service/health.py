@@ -5,18 +5,13 @@ up since it started, and can apply changes. So a node that is waiting for its pe
 disk is alive, but not ready.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
+from collections.abc import Callable
+from typing import Final, NamedTuple, NoReturn
 
 from kvstore._generated import kv
+from kvstore.kvd.config import EngineConfig
 from kvstore.kvd.engine.errors import NodeError, broken_link_message
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.config import EngineConfig
-    from kvstore.kvd.engine.interface import NodeView
+from kvstore.kvd.engine.interface import NodeView
 
 
 class ProcessHealth:

@@ -1,16 +1,10 @@
 """Calls to `KvService` from the same process, for other protocols such as etcd's API."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from kvstore._generated import kv
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py import DeferredReply
-
+from rpcgen_py import DeferredReply
 
 HEADER: Final = kv.kv_request_header(
     cluster_id=0,

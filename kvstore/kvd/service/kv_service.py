@@ -13,32 +13,45 @@ An error is a result with a code, never an RPC error.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Coroutine
 from functools import partial
 from time import monotonic
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
-from kvstore._generated import kv
+from kvstore._generated import admin, kv
 from kvstore.kvd._generated import command as commands
+from kvstore.kvd.engine.interface import Engine, LocalData, MonitoredEngine
+from kvstore.kvd.engine.results import Commit
 from kvstore.kvd.mvcc.command_results import POLICY_CHANGED, ErrorResult, RequestError
 from kvstore.kvd.mvcc.log_commands import ANY_POLICY, only_reads
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.accounts import Authenticator
 from kvstore.kvd.service.fast_path import FastPathGets
-from kvstore.kvd.service.forwarding import read_policy_extension
+from kvstore.kvd.service.forwarding import LeaderForwarder, read_policy_extension
 from kvstore.kvd.service.health import Outage
 from kvstore.kvd.service.lease_rights import LeaseRights, operation_on_lease_keys
+from kvstore.kvd.service.local_users import LocalUsers
 from kvstore.kvd.service.logins import ConnectionLogins
 from kvstore.kvd.service.member_pages import MemberPages
 from kvstore.kvd.service.policy import (
     ALL_KEYS,
     NO_USER,
+    CallContext,
     Operation,
     Policy,
     caller_id,
     is_operator,
     policy_of,
     proven_name,
+)
+from kvstore.kvd.service.procedures import (
+    AnySpec,
+    Args,
+    Arguments,
+    Outcome,
+    ProcedureSpec,
+    Reply,
 )
 from kvstore.kvd.service.recent_changes import RecentChanges
 from kvstore.kvd.service.requests import (
@@ -52,26 +65,7 @@ from kvstore.kvd.service.requests import (
 )
 from kvstore.kvd.service.status import StatusReport, package_version
 from kvstore.kvd.service.watches import Watches
-from rpcgen_py import Identity, Peer, ProcessCredentials, parse_address
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from kvstore._generated import admin
-    from kvstore.kvd.engine.interface import Engine, LocalData, MonitoredEngine
-    from kvstore.kvd.engine.results import Commit
-    from kvstore.kvd.service.forwarding import LeaderForwarder
-    from kvstore.kvd.service.local_users import LocalUsers
-    from kvstore.kvd.service.policy import CallContext
-    from kvstore.kvd.service.procedures import (
-        AnySpec,
-        Args,
-        Arguments,
-        Outcome,
-        ProcedureSpec,
-        Reply,
-    )
-    from rpcgen_py import Context, DeferredReply
+from rpcgen_py import Context, DeferredReply, Identity, Peer, ProcessCredentials, parse_address
 
 
 def _item_result(item: kv.kv_item | None) -> kv.kv_get_result:

@@ -12,19 +12,13 @@ A rule set names the rules that apply to a caller, with one bit for each rule of
 the rights, it always fits into the header of a call.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 from kvstore.kvd._generated import command as commands
 from kvstore.kvd.service import procedures
-from kvstore.kvd.service.policy import MAX_CACHED, Operation
+from kvstore.kvd.service.policy import MAX_CACHED, Operation, Policy, Rule
+from kvstore.kvd.service.requests import Request
 from kvstore.lock_keys import lock_keys_of
-
-if TYPE_CHECKING:
-    from kvstore.kvd.service.policy import Policy, Rule
-    from kvstore.kvd.service.requests import Request
 
 
 def operation_on_lease_keys(request: Request) -> Operation | None:

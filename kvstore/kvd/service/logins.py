@@ -5,27 +5,20 @@ password changes, the node closes the connection, and the next login shows wheth
 the new one.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from kvstore._generated import kv
 from kvstore.kvd.engine.addresses import is_loopback
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.service.accounts import TooManyLoginsError
-from kvstore.kvd.service.policy import log_denial
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from kvstore.kvd.service.accounts import Authenticator
-    from kvstore.kvd.service.policy import AccountIdentity
-    from kvstore.kvd.service.requests import Request
-    from rpcgen_py import Peer
-    from rpcgen_py.lowlevel import Call, ServerConnection
+from kvstore.kvd.service.accounts import Authenticator, TooManyLoginsError
+from kvstore.kvd.service.policy import AccountIdentity, log_denial
+from kvstore.kvd.service.requests import Request
+from rpcgen_py import Peer
+from rpcgen_py.lowlevel import Call, ServerConnection
 
 
 class ConnectionLogins:

@@ -4,22 +4,17 @@ They are not in the log, so a node asks each member for its address. It remember
 memory, and so also knows the address of a member that is down.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from kvstore._generated import kv
-from kvstore.kvd.service.forwarding import ask_member
+from kvstore.kvd.engine.interface import NodeView
+from kvstore.kvd.service.forwarding import LeaderForwarder, ask_member
 from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.procedures import STATUS
 from kvstore.kvd.service.status import STATUS_PAGE
-
-if TYPE_CHECKING:
-    from kvstore.kvd.engine.interface import NodeView
-    from kvstore.kvd.service.forwarding import LeaderForwarder
 
 _MEMBER_TIMEOUT: Final = 0.5
 """Seconds to wait for the address of a member."""

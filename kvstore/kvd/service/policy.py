@@ -23,15 +23,16 @@ from __future__ import annotations
 import logging
 import os
 import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache, lru_cache
 from hashlib import blake2b
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol, TypeVar
 
 from msgspec import Meta, Struct, convert, field
 
@@ -41,18 +42,11 @@ from kvstore.item import Base64, bytes_of, prefix_end, quote_key
 from kvstore.kvd.config import HEALTH_KEY
 from kvstore.kvd.engine.addresses import is_loopback
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.mvcc.keyspace import bounds
+from kvstore.kvd.mvcc.keyspace import Bounds, bounds
 from kvstore.kvd.service.subjects import normalize_subject
 from kvstore.kvd.service.toml_text import parse_toml
 from kvstore.lock_keys import lock_names
-from rpcgen_py import Identity
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-    from ipaddress import IPv4Network, IPv6Network
-
-    from kvstore.kvd.mvcc.keyspace import Bounds
-    from rpcgen_py import Peer
+from rpcgen_py import Identity, Peer
 
 log = logging.getLogger(__name__)
 

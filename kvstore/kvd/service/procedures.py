@@ -5,13 +5,12 @@ it to each other. The row of a change also converts the arguments to a log comma
 command's result to the reply. `KvService` needs no handler for it.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeAlias, TypeVar, assert_never
+from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar, assert_never
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from kvstore._generated import admin, kv
 from kvstore._generated.admin import ADMIN_V1
@@ -19,6 +18,7 @@ from kvstore.kvd._generated import command as commands
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.interface import random_id
 from kvstore.kvd.mvcc.command_results import (
+    CommandResult,
     CompactDone,
     DeleteDone,
     ErrorResult,
@@ -31,14 +31,7 @@ from kvstore.kvd.mvcc.command_results import (
 )
 from kvstore.kvd.service.limits import Limit, record_reached
 from kvstore.kvd.service.policy import ALL_KEYS, Operation
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from msgspec import Struct
-
-    from kvstore.kvd.mvcc.command_results import CommandResult
-    from rpcgen_py import Procedure
+from rpcgen_py import Procedure
 
 Rights: TypeAlias = "Iterable[tuple[Operation, kv.kv_key_range | None]]"
 """Pairs of an operation and the key range that it applies to, or None if it has no keys."""

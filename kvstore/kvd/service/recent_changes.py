@@ -15,8 +15,9 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore._generated import admin, kv
 from kvstore.kvd.engine.addresses import is_loopback
@@ -24,12 +25,8 @@ from kvstore.kvd.mvcc.log_commands import KINDS, KeyKind
 from kvstore.kvd.service.forwarding import AUTHORIZED
 from kvstore.kvd.service.policy import caller_of
 from kvstore.kvd.service.procedures import PUT
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from kvstore.kvd.service.requests import Request
-    from rpcgen_py import Identity
+from kvstore.kvd.service.requests import Request
+from rpcgen_py import Identity
 
 T = TypeVar("T")
 

@@ -10,28 +10,22 @@ import math
 import random
 from bisect import bisect_left
 from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvstore._generated import kv
 from kvstore.item import quote_key
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd.config import EngineConfig
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.histogram import BOUNDS, Histogram
+from kvstore.kvd.engine.interface import NodeView, StatusSource
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.log_commands import ANY_POLICY
-from kvstore.kvd.service.policy import log_denial
-from kvstore.kvd.service.procedures import CODE_NAMES, WATCH
-from rpcgen_py import DeferredReply, Identity
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from kvstore.kvd._generated import command as commands
-    from kvstore.kvd.config import EngineConfig
-    from kvstore.kvd.engine.interface import NodeView, StatusSource
-    from kvstore.kvd.service.policy import CallContext
-    from kvstore.kvd.service.procedures import AnySpec
-    from rpcgen_py import Procedure
+from kvstore.kvd.service.policy import CallContext, log_denial
+from kvstore.kvd.service.procedures import CODE_NAMES, WATCH, AnySpec
+from rpcgen_py import DeferredReply, Identity, Procedure
 
 log: Final = logging.getLogger("kvstore.requests")
 slow_log: Final = logging.getLogger("kvstore.slow_requests")

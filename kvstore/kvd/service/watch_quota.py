@@ -5,17 +5,13 @@ could take its place then, a full node would reject old watches. So the place is
 after each reply, for the poll that continues at the reply's position.
 """
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from kvstore._generated import kv
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.service.limits import Limit, record_reached
-
-if TYPE_CHECKING:
-    from kvstore.kvd.service.requests import Request
+from kvstore.kvd.service.requests import Request
 
 CALLER_SHARE: Final = 3 / 4
 """The part of the watches that one caller can have if the cluster has a policy."""

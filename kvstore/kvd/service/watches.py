@@ -8,30 +8,24 @@ KV_UNAVAILABLE.
 Watches that stay open are subscriptions to the `EventFeed`. They count towards the same limits.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Iterable
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from kvstore._generated import kv
 from kvstore.kvd.config import MAX_WATCHES
 from kvstore.kvd.engine.errors import no_leader_error, stalled_error
+from kvstore.kvd.engine.interface import Engine
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.events import WATCH_FLAGS
 from kvstore.kvd.mvcc.keyspace import bounds
-from kvstore.kvd.service.event_feed import EventFeed
+from kvstore.kvd.service.event_feed import EventFeed, Subscription
+from kvstore.kvd.service.requests import Request
 from kvstore.kvd.service.watch_quota import WATCH_SIZE, WatchQuota
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from kvstore.kvd.engine.interface import Engine
-    from kvstore.kvd.service.event_feed import Subscription
-    from kvstore.kvd.service.requests import Request
 
 DEFAULT_WAIT: Final = 10.0
 """Default wait time in seconds: well below the 25 s timeout of rpcgen's client stubs."""

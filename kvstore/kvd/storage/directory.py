@@ -40,14 +40,14 @@ All numbers are big-endian. Except as described above, files are replaced atomic
 leaves either the old or the new version.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 from threading import Lock, RLock
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from _sunrpc_stdlib.closeable import Closeable
@@ -55,12 +55,7 @@ from _sunrpc_stdlib.guards.probes import exists
 from kvstore.kvd._generated import raft
 from kvstore.kvd.storage import layout
 from kvstore.kvd.storage.errors import CorruptionError, DirectoryLockedError, is_disk_full
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from kvstore.kvd.storage.vfs import File, Vfs
+from kvstore.kvd.storage.vfs import File, Vfs
 
 
 def _replace_file(vfs: Vfs, directory: Path, name: str, data: bytes) -> None:

@@ -8,16 +8,12 @@ removed, joining, claimed
                  empty files, which tell the next start what has become of the node
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from kvstore.kvd.storage.preallocator import SPARE_NAME
 from kvstore.kvd.storage.segment_format import segment_number
 from kvstore.kvd.storage.snapshots import is_snapshot_file
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 LOG_DIRECTORY: Final = "wal"
 SNAPSHOT_DIRECTORY: Final = "snapshots"

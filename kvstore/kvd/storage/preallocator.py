@@ -7,20 +7,13 @@ The next segment can be created in advance, in any thread. This *spare* segment 
 reserve when the disk is full.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
+from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING
 
 from kvstore.kvd.storage.errors import DiskFullError, is_disk_full
 from kvstore.kvd.storage.segment_format import SegmentHeader, pack_segment_header
-from kvstore.kvd.storage.vfs import repeat_if_deleted
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kvstore.kvd.storage.vfs import File, Vfs
+from kvstore.kvd.storage.vfs import File, Vfs, repeat_if_deleted
 
 SPARE_NAME = "spare.tmp"
 

@@ -19,9 +19,11 @@ Damage that writes zeros leaves a hole, too. But the data directory records the 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import pairwise
-from typing import TYPE_CHECKING, NamedTuple
+from pathlib import Path
+from typing import NamedTuple
 
 from kvstore.kvd.storage.directory import read_newest_batch
 from kvstore.kvd.storage.errors import (
@@ -47,12 +49,7 @@ from kvstore.kvd.storage.segment_format import (
     unpack_segment_header,
 )
 from kvstore.kvd.storage.stored_log import StoredLog
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
-
-    from kvstore.kvd.storage.vfs import Vfs
+from kvstore.kvd.storage.vfs import Vfs
 
 log = logging.getLogger(__name__)
 

@@ -58,21 +58,17 @@ A segment has at most 64 MiB, and each batch fits in one segment. The format ass
 overwriting part of a 512-byte sector does not damage its other bytes, even if the power fails.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from struct import Struct
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
 import msgspec
 
 from _sunrpc_stdlib.pickling import PicklableError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 FORMAT_VERSION = 1
 SECTOR = 512

@@ -24,9 +24,11 @@ content. The header keeps its layout in all future versions.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 from zlib import crc32
 
 from kvstore.kvd._generated import raft
@@ -37,13 +39,8 @@ from kvstore.kvd.storage.errors import (
     WrongOwnerError,
     is_disk_full,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
-    from pathlib import Path
-
-    from kvstore.kvd.storage.segment_format import LogOwner
-    from kvstore.kvd.storage.vfs import File, Vfs
+from kvstore.kvd.storage.segment_format import LogOwner
+from kvstore.kvd.storage.vfs import File, Vfs
 
 FORMAT_VERSION: Final = 1
 MAX_BLOCK: Final = 1 << 20

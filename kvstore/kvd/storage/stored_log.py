@@ -1,15 +1,11 @@
 """The content of a log, built from its records."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.storage.segment_format import TERM, OtherFormatError, RecordKind
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _ENTRY: Final = int(RecordKind.ENTRY)
 _DATA_LENGTH_OFFSET: Final = 24

@@ -4,19 +4,15 @@ Nothing else in this package opens, writes or syncs files. As in POSIX, a file's
 once the file is synced, but its name only once its directory is synced.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from pathlib import Path
+from typing import Final, Protocol, TypeVar
 
 from _sunrpc_stdlib.directories import sync_directory
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
 
 
 class File(Protocol):

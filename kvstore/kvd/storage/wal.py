@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import count, repeat
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from _sunrpc_stdlib.closeable import Closeable
 from kvstore.kvd._generated import raft
 from kvstore.kvd.config import DEFAULT_SEGMENT_SIZE
+from kvstore.kvd.storage.directory import NewestBatch
 from kvstore.kvd.storage.errors import (
     BatchTooLargeError,
     DiskFullError,
@@ -18,7 +21,7 @@ from kvstore.kvd.storage.errors import (
     is_disk_full,
 )
 from kvstore.kvd.storage.preallocator import Preallocator
-from kvstore.kvd.storage.recovery import Segment, list_segments, read_log, segment_exists
+from kvstore.kvd.storage.recovery import LogReader, Segment, list_segments, read_log, segment_exists
 from kvstore.kvd.storage.segment_format import (
     BATCH_OVERHEAD,
     CONTINUED_SIZE,
@@ -28,22 +31,15 @@ from kvstore.kvd.storage.segment_format import (
     SEGMENT_HEADER_SIZE,
     TERM,
     LogOwner,
+    NewRecord,
     RecordKind,
     SegmentHeader,
     max_entry_size,
     pack_batch,
     segment_number,
 )
+from kvstore.kvd.storage.stored_log import SnapshotPoint
 from kvstore.kvd.storage.vfs import OsVfs, Vfs
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
-
-    from kvstore.kvd.storage.directory import NewestBatch
-    from kvstore.kvd.storage.recovery import LogReader
-    from kvstore.kvd.storage.segment_format import NewRecord
-    from kvstore.kvd.storage.stored_log import SnapshotPoint
 
 _ENTRY: Final = int(RecordKind.ENTRY)
 _HARD_STATE: Final = int(RecordKind.HARD_STATE)

@@ -1,19 +1,17 @@
 """The base class of the writers that generate encoder and decoder bodies."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from rpcgen_py.compiler.codegen.emitter import constant_name
-from rpcgen_py.compiler.codegen.module_context import LOCAL_RESERVED, NameAllocator, local_name
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from rpcgen_py.compiler import ir
-    from rpcgen_py.compiler.codegen.emitter import Emitter
-    from rpcgen_py.compiler.codegen.module_context import ModuleContext
+from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.codegen.emitter import Emitter, constant_name
+from rpcgen_py.compiler.codegen.module_context import (
+    LOCAL_RESERVED,
+    ModuleContext,
+    NameAllocator,
+    local_name,
+)
 
 MAX_COPIES: Final = 4
 """Maximum number of branches a union can have for the scalars next to it to be copied into each."""

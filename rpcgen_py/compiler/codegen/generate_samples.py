@@ -3,18 +3,14 @@
 Unlike a module, a sample becomes the user's own code, so it must pass ruff's default settings.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.codegen.emitter import Emitter
 from rpcgen_py.compiler.codegen.module_context import ModuleContext, NameAllocator
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 MAX_VALUE_LENGTH: Final = 4000
 """Maximum number of characters in a value, since a few nested structs can make up a huge one."""

@@ -4,24 +4,21 @@ from __future__ import annotations
 
 import builtins
 import re
+from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.codegen.decoder_bodies import DecoderBodyWriter
 from rpcgen_py.compiler.codegen.emitter import (
     MAX_CHAIN,
+    Emitter,
     explain_pack_errors,
     explain_unpack_errors,
     format_tuple,
 )
 from rpcgen_py.compiler.codegen.encoder_bodies import EncoderBodyWriter, to_char_call
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from rpcgen_py.compiler.codegen.emitter import Emitter
-    from rpcgen_py.compiler.codegen.module_context import ModuleContext
+from rpcgen_py.compiler.codegen.module_context import ModuleContext
 
 _BUILTINS: Final = frozenset(dir(builtins))
 _TEXT_HINT: Final = "C may leave old bytes after a NUL. For the text, use rpcgen_py.text_of."

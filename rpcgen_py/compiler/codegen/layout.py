@@ -5,16 +5,12 @@ itself is a linked list. Its nodes are encoded one after the other, and read in 
 §4.19), so a list can have any length. The other kind is read recursively, up to a maximum depth.
 """
 
-from __future__ import annotations
-
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from rpcgen_py.compiler import ir
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
 
 MAX_UNROLLED: Final = 8
 """Maximum length of a fixed array of scalars that is unrolled into one variable per element."""

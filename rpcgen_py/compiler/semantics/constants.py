@@ -9,22 +9,18 @@ A `%#define` can also contain C's `sizeof`. Its value is not computed for types 
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.semantics.symbols import Symbol
+from rpcgen_py.compiler.diagnostics import Report
+from rpcgen_py.compiler.semantics.scope import Scope
+from rpcgen_py.compiler.semantics.symbols import Symbol, Table
+from rpcgen_py.compiler.source import Position
 from rpcgen_py.compiler.syntax import ast
 from rpcgen_py.compiler.syntax.expressions import EvaluationError, evaluate, evaluate_in_c, names_in
 from rpcgen_py.compiler.syntax.passthrough import parse_c_type
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.semantics.scope import Scope
-    from rpcgen_py.compiler.semantics.symbols import Table
-    from rpcgen_py.compiler.source import Position
 
 MAX_NESTING: Final = 40
 """Maximum depth of types whose size is computed."""

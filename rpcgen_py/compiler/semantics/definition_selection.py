@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import compress
-from typing import TYPE_CHECKING
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.ir import map_types, named_types, reachable
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
 
 
 def select_definitions(unit: ir.Unit, names: Iterable[ir.Ref]) -> ir.Unit:

@@ -3,19 +3,14 @@
 The analysis uses a graph with an edge from each definition to every type that it refers to.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.diagnostics import Report
 from rpcgen_py.compiler.ir import named_types
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.source import Position
+from rpcgen_py.compiler.source import Position
 
 MAX_DEPTH: Final = 100
 """Maximum nesting depth of types, not counting recursion.

@@ -1,22 +1,15 @@
 """The resolver, which checks the definitions of a module and resolves the names in them."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from rpcgen_py.compiler import ir
-from rpcgen_py.compiler.semantics.scope import ExternalName
-from rpcgen_py.compiler.semantics.symbols import ADVICE_TO_SCOPE, Symbol
+from rpcgen_py.compiler.semantics.constants import Constants
+from rpcgen_py.compiler.semantics.scope import ExternalName, Scope, TypeMeaning
+from rpcgen_py.compiler.semantics.symbols import ADVICE_TO_SCOPE, Symbol, Table
 from rpcgen_py.compiler.syntax import ast
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from rpcgen_py.compiler.semantics.constants import Constants
-    from rpcgen_py.compiler.semantics.scope import Scope, TypeMeaning
-    from rpcgen_py.compiler.semantics.symbols import Table
-    from rpcgen_py.compiler.syntax.modules import ModuleSource
+from rpcgen_py.compiler.syntax.modules import ModuleSource
 
 _NamedPart: TypeAlias = ast.Declaration | ast.Version | ast.Procedure
 _NumberedT = TypeVar("_NumberedT", ast.Version, ast.Procedure)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
-if TYPE_CHECKING:
-    from rpcgen_py.compiler import ir
-    from rpcgen_py.compiler.source import Position
+from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.source import Position
 
 # --------------------------------------------------------------------------- names and values
 

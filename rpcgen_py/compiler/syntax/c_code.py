@@ -1,18 +1,11 @@
 """The C code that gcc reads when it compiles the codecs that rpcgen writes."""
 
-from __future__ import annotations
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 
-from typing import TYPE_CHECKING
-
+from rpcgen_py.compiler.source import PercentLines
 from rpcgen_py.compiler.syntax.c_headers import END_MARK, USE_MARK
-from rpcgen_py.compiler.syntax.modules import PERCENT_INCLUDE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
-
-    from rpcgen_py.compiler.source import PercentLines
-    from rpcgen_py.compiler.syntax.modules import ModuleReader, ModuleSource
+from rpcgen_py.compiler.syntax.modules import PERCENT_INCLUDE, ModuleReader, ModuleSource
 
 
 class CCode:

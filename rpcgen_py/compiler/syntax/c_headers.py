@@ -10,16 +10,18 @@ from __future__ import annotations
 import os
 import re
 import sysconfig
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
+from io import StringIO
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import pcpp
 
 from rpcgen_py.compiler.diagnostics import Report
-from rpcgen_py.compiler.source import Position, SourceFile
+from rpcgen_py.compiler.source import Position, RawToken, SourceFile
 from rpcgen_py.compiler.syntax import ast
 from rpcgen_py.compiler.syntax.expressions import EvaluationError, evaluate_in_c
 from rpcgen_py.compiler.syntax.passthrough import C_ENUM, parse_c_expression
@@ -30,14 +32,7 @@ from rpcgen_py.compiler.syntax.predefined_macros import (
     is_included_by_rpc,
     rpc_macros,
 )
-from rpcgen_py.compiler.syntax.preprocessor import SILENT_DIRECTIVES, PreprocessorRun
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-    from io import StringIO
-
-    from rpcgen_py.compiler.source import RawToken
-    from rpcgen_py.compiler.syntax.preprocessor import Sources
+from rpcgen_py.compiler.syntax.preprocessor import SILENT_DIRECTIVES, PreprocessorRun, Sources
 
 _FOREIGN_MACROS: Final = (
     "__cplusplus _KERNEL __KERNEL__ WIN32 _WIN32 _WIN64 _MSC_VER __CYGWIN__ __APPLE__ "

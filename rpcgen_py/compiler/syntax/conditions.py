@@ -10,14 +10,12 @@ import codecs
 import operator
 import re
 from collections import deque
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+import pcpp
 
 from rpcgen_py.compiler.syntax.expressions import ARITHMETIC
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    import pcpp
 
 _BITS: Final = 64
 

@@ -10,16 +10,12 @@ from __future__ import annotations
 
 import operator
 import re
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
 
 from _sunrpc_stdlib.pickling import PicklableError
 from rpcgen_py.compiler.syntax import ast
-from rpcgen_py.compiler.syntax.lexer import Cursor, ParseError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from rpcgen_py.compiler.syntax.lexer import Token
+from rpcgen_py.compiler.syntax.lexer import Cursor, ParseError, Token
 
 MAX_BITS: Final = 512
 MAX_OPERATORS: Final = 64

@@ -3,21 +3,15 @@
 The parser reads the tokens through a `Cursor`, which can skip a definition after an error.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from _sunrpc_stdlib.pickling import PicklableError
 from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM
-from rpcgen_py.compiler.source import Position
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
-
-    from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.source import PercentLines, RawToken
+from rpcgen_py.compiler.diagnostics import Report
+from rpcgen_py.compiler.source import PercentLines, Position, RawToken
 
 Kind: TypeAlias = Literal["word", "number", "string", "character", "sizeof", "punctuator", "end"]
 

@@ -4,22 +4,16 @@ The grammar is that of RFC 4506 §6.3 and RFC 5531 §12, with the extensions of 
 module `expressions` parses values.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.diagnostics import Report
 from rpcgen_py.compiler.source import Position, comment_above, trailing_comment
 from rpcgen_py.compiler.syntax import ast
 from rpcgen_py.compiler.syntax.expressions import parse_expression, parse_name, unescape
-from rpcgen_py.compiler.syntax.lexer import KEYWORDS, Cursor, ParseError, source_tokens
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from rpcgen_py.compiler.diagnostics import Report
-    from rpcgen_py.compiler.syntax.lexer import Token
+from rpcgen_py.compiler.syntax.lexer import KEYWORDS, Cursor, ParseError, Token, source_tokens
 
 MAX_NAMESPACES: Final = 32
 

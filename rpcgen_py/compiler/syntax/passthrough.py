@@ -5,23 +5,18 @@ rpcgen copies `%` lines into its header and lets the C compiler look names up. S
 with a `%#define u_quad unsigned long long`. `Scope` says when these constants and types are used.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rpcgen_py.compiler import ir
+from rpcgen_py.compiler.source import PercentLines, Position
 from rpcgen_py.compiler.syntax import ast
 from rpcgen_py.compiler.syntax.expressions import parse_constant
 from rpcgen_py.compiler.syntax.lexer import Token
 from rpcgen_py.compiler.syntax.parser import TYPE_KEYWORDS
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from rpcgen_py.compiler.source import PercentLines, Position
 
 _DEFINE: Final = re.compile(r"\s*#\s*define\s+([A-Za-z_]\w*)\s+(.+)", re.DOTALL)
 

@@ -1,11 +1,9 @@
 """The services that are registered on a host, and their addresses."""
 
-from __future__ import annotations
-
 import socket
+from collections.abc import Iterator
 from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from rpcgen_py.runtime.errors import (
     CallRejectedError,
@@ -13,7 +11,7 @@ from rpcgen_py.runtime.errors import (
     ProcedureUnavailableError,
     RpcError,
 )
-from rpcgen_py.runtime.rpcbind.client import NETIDS, Rpcbind, user_rpcbind_address
+from rpcgen_py.runtime.rpcbind.client import NETIDS, Rpcbind, Service, user_rpcbind_address
 from rpcgen_py.runtime.rpcbind.locate import (
     MIN_TIMEOUT,
     QUERY_TIMEOUT,
@@ -25,11 +23,6 @@ from rpcgen_py.runtime.rpcbind.locate import (
 )
 from rpcgen_py.runtime.transport.sockets.resolver import host_of, resolve
 from rpcgen_py.runtime.wire.address import Address, is_this_host
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from rpcgen_py.runtime.rpcbind.client import Service
 
 
 def list_services(host: str, *, timeout: float = 5.0) -> list[Service]:

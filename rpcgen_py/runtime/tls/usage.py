@@ -5,14 +5,11 @@ read a certificate's extensions. So this module plays the peer in a handshake in
 applies the same rules as on a real connection.
 """
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from rpcgen_py.runtime.tls import TlsOptions
+from rpcgen_py.runtime.tls import TlsOptions
 
 _WRONG_USAGE: Final = (26, 32, 79)
 """OpenSSL's X509_V_ERR_INVALID_PURPOSE, KEYUSAGE_NO_CERTSIGN and INVALID_CA."""

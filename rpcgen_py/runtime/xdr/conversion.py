@@ -6,20 +6,14 @@ compares equal to the value that the other side decodes. Encoders call the same 
 an argument or a result accepts exactly what a field does.
 """
 
-from __future__ import annotations
-
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+import msgspec
 from msgspec.structs import force_setattr
 
 from rpcgen_py.runtime.errors import XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
-
-    import msgspec
 
 _SIGNS: Final = bytes(128) + b"\xff" * 128
 """A `bytes.translate` table that maps each `char` to its sign-extension byte."""

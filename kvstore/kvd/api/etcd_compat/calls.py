@@ -1,33 +1,28 @@
 """The table of the calls of etcd's API, and the calls about nodes and accounts."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any, Final, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiAccess, ApiRequestContext
 from kvstore.kvd.api.etcd_compat.keys import compact, delete, put
 from kvstore.kvd.api.etcd_compat.leases import grant, keep_alive, leases, revoke, time_to_live
 from kvstore.kvd.api.etcd_compat.locks import lock, unlock
 from kvstore.kvd.api.etcd_compat.ranges import read_range
+from kvstore.kvd.api.etcd_compat.streams import ResponseStream
 from kvstore.kvd.api.etcd_compat.transactions import txn
 from kvstore.kvd.api.etcd_compat.translation import ApiError, GrpcCode, error_for_code, header
 from kvstore.kvd.api.etcd_compat.watches import watch
 from kvstore.kvd.api.http.messages import MAX_BODY, HttpError
+from kvstore.kvd.api.http.requests import HttpRequest
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.accounts import TooManyLoginsError
 from kvstore.kvd.service.in_process_calls import HEADER
+from kvstore.kvd.service.kv_service import KvService
 from kvstore.kvd.service.policy import log_denial
 from kvstore.kvd.service.requests import reply_header
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiAccess, ApiRequestContext
-    from kvstore.kvd.api.etcd_compat.streams import ResponseStream
-    from kvstore.kvd.api.http.requests import HttpRequest
-    from kvstore.kvd.service.kv_service import KvService
 
 VERSION: Final = "3.5.30"
 """The release of etcd that this API imitates. Kubernetes asks for progress only from 3.5.13 on."""

@@ -1,20 +1,14 @@
 """Events in the responses to watches: how many go into one response, and their bytes."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.api.etcd_compat.translation import ITEM_OVERHEAD, fill_item
-from kvstore.kvd.service.event_feed import revision_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from kvstore.kvd.service.event_feed import EventBatch
+from kvstore.kvd.service.event_feed import EventBatch, revision_of
 
 MAX_SMALL: Final = 1 << 16
 """Maximum size in bytes of a response that is pushed, or that has several revisions."""

@@ -1,25 +1,20 @@
 """etcd's API over gRPC, for `etcdctl` and most libraries: framed messages over HTTP/2."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import AsyncIterator, Iterator
+from typing import Any, Final
 from urllib.parse import quote
 
 from google.protobuf.message import DecodeError
 
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiAccess
 from kvstore.kvd.api.etcd_compat.calls import CALLS
 from kvstore.kvd.api.etcd_compat.refusals import refusal_for
 from kvstore.kvd.api.etcd_compat.streams import ResponseStream
 from kvstore.kvd.api.etcd_compat.translation import ApiError, GrpcCode, too_many_operations_error
 from kvstore.kvd.api.http.messages import WINDOW, HttpResponse
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiAccess
-    from kvstore.kvd.api.http.requests import HttpRequest
+from kvstore.kvd.api.http.requests import HttpRequest
 
 CONTENT_TYPE: Final = "application/grpc"
 

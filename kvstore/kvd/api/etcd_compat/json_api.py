@@ -6,13 +6,15 @@ import asyncio
 import json
 import re
 from base64 import b64decode
+from collections.abc import AsyncIterator, Iterator
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from kvstore._generated import kv
-from kvstore.kvd.api.etcd_compat.calls import CALLS, VERSION
+from kvstore.kvd.api.etcd_compat.callers import ApiAccess, ApiRequestContext
+from kvstore.kvd.api.etcd_compat.calls import CALLS, VERSION, ApiCall
 from kvstore.kvd.api.etcd_compat.refusals import refusal_for
 from kvstore.kvd.api.etcd_compat.streams import ResponseStream
 from kvstore.kvd.api.etcd_compat.translation import (
@@ -23,13 +25,7 @@ from kvstore.kvd.api.etcd_compat.translation import (
     too_many_operations_error,
 )
 from kvstore.kvd.api.http.messages import HttpError, HttpResponse
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiAccess, ApiRequestContext
-    from kvstore.kvd.api.etcd_compat.calls import ApiCall
-    from kvstore.kvd.api.http.requests import HttpRequest
+from kvstore.kvd.api.http.requests import HttpRequest
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
 

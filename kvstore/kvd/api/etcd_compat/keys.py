@@ -1,11 +1,8 @@
 """The calls of etcd's service KV that make one change: puts, deletes and compaction."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 from kvstore.kvd.api.etcd_compat.translation import (
     add_items,
     delete_op,
@@ -17,9 +14,6 @@ from kvstore.kvd.api.etcd_compat.translation import (
 )
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.in_process_calls import HEADER
-
-if TYPE_CHECKING:
-    from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 
 
 async def put(request: pb.PutRequest, context: ApiRequestContext) -> pb.PutResponse:

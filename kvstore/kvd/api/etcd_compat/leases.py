@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.item import LEASE_OF_KEYS, to_int64
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
+from kvstore.kvd.api.etcd_compat.streams import ResponseStream
 from kvstore.kvd.api.etcd_compat.translation import (
     ApiError,
     GrpcCode,
@@ -18,12 +21,6 @@ from kvstore.kvd.api.etcd_compat.translation import (
 )
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.in_process_calls import HEADER
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
-    from kvstore.kvd.api.etcd_compat.streams import ResponseStream
 
 _MIN_TTL: Final = 2
 _MAX_TTL: Final = 9_000_000_000

@@ -10,14 +10,14 @@ the key, and deletes it only if no other call has put it since. A call gets the 
 own put was the last one. Calls that come later find the lock held, and delete nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 from kvstore.kvd.api.etcd_compat.keys import delete
 from kvstore.kvd.api.etcd_compat.leases import grant
 from kvstore.kvd.api.etcd_compat.transactions import txn
@@ -31,11 +31,6 @@ from kvstore.kvd.api.etcd_compat.translation import (
 )
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.in_process_calls import HEADER
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 
 _DEFAULT_TTL: Final = 60
 """Seconds after which a lock ends if the caller names no lease, as in etcd."""

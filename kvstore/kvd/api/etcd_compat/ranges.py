@@ -3,16 +3,16 @@
 Each page is packed at once, and other work runs between the pages.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 from kvstore.kvd.api.etcd_compat.translation import (
     MAX_RESPONSE,
     ApiError,
@@ -31,11 +31,6 @@ from kvstore.kvd.mvcc.ranges import count_op, has_filters, merge_items, sort_ite
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.in_process_calls import HEADER
 from rpcgen_py.lowlevel import SMALL_CALL
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 
 PAGE_ITEMS: Final = 1000
 """Maximum number of items that are read, sorted or packed in one step."""

@@ -3,26 +3,21 @@
 They wait until the node serves, because etcd's client for Go never repeats a change.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd.api.etcd_compat import grpc_api, json_api
-from kvstore.kvd.api.etcd_compat.callers import needs_leader
+from kvstore.kvd.api.etcd_compat.callers import ApiAccess, needs_leader
 from kvstore.kvd.api.etcd_compat.translation import (
     ApiError,
     GrpcCode,
     error_for_code,
     node_stopping_error,
 )
-
-if TYPE_CHECKING:
-    from kvstore.kvd.api.etcd_compat.callers import ApiAccess
-    from kvstore.kvd.api.http.messages import HttpResponse
-    from kvstore.kvd.api.http.requests import HttpRequest
-    from kvstore.kvd.service.health import ProcessHealth
+from kvstore.kvd.api.http.messages import HttpResponse
+from kvstore.kvd.api.http.requests import HttpRequest
+from kvstore.kvd.service.health import ProcessHealth
 
 MAX_HELD_CALLS: Final = 512
 """Maximum number of calls that wait. They must leave memory for health checks."""

@@ -1,12 +1,8 @@
 """The responses of a call that returns a stream, in gRPC's format or as JSON."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from kvstore.kvd.api.http.requests import HttpRequest
+from kvstore.kvd.api.http.requests import HttpRequest
 
 
 class ResponseStream(ABC):

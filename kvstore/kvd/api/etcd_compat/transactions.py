@@ -8,11 +8,13 @@ transaction is atomic, too.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
+from typing import Final, NamedTuple, TypeAlias, cast
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 from kvstore.kvd.api.etcd_compat.translation import (
     ApiError,
     GrpcCode,
@@ -26,6 +28,7 @@ from kvstore.kvd.api.etcd_compat.translation import (
     operation,
     too_many_operations_error,
 )
+from kvstore.kvd.engine.interface import LocalData
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.keyspace import bounds, positions_in
 from kvstore.kvd.mvcc.leases import leases_of_puts
@@ -34,12 +37,6 @@ from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.policy import Operation
 from kvstore.kvd.service.procedures import txn_rights
 from kvstore.kvd.service.requests import to_kv_error
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
-    from kvstore.kvd.engine.interface import LocalData
 
 _Part: TypeAlias = "kv.kv_compare | kv.kv_operation"
 

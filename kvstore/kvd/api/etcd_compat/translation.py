@@ -1,10 +1,11 @@
 """Conversion between `kv.x` and the messages of etcd: operations, results and errors."""
 
-from __future__ import annotations
-
+from collections.abc import Collection, Iterable, Sequence
 from enum import IntEnum
 from operator import eq, gt, lt, ne
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, assert_never
+from typing import Any, Final, NamedTuple, TypeVar, assert_never
+
+from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 from _sunrpc_stdlib.pickling import PicklableError
 from kvstore._generated import kv
@@ -12,13 +13,7 @@ from kvstore.item import to_int64
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.mvcc.command_results import items_size
 from kvstore.kvd.mvcc.ranges import FIRST_PAGE, count_op
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
-
-    from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
-
-    from rpcgen_py import Identity
+from rpcgen_py import Identity
 
 MAX_RESPONSE: Final = 64 << 20
 """Maximum number of bytes of the items in a response, which may span many pages or polls."""

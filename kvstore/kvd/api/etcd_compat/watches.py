@@ -16,14 +16,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict, deque
+from collections.abc import AsyncIterator
 from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 from kvstore.kvd.api.etcd_compat.event_packing import (
     first_revisions,
     pack_response,
@@ -31,6 +33,7 @@ from kvstore.kvd.api.etcd_compat.event_packing import (
     split_events,
     total_size,
 )
+from kvstore.kvd.api.etcd_compat.streams import ResponseStream
 from kvstore.kvd.api.etcd_compat.translation import (
     MAX_RESPONSE,
     ApiError,
@@ -40,16 +43,9 @@ from kvstore.kvd.api.etcd_compat.translation import (
     key_range,
 )
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.service.event_feed import Subscription, revision_of
+from kvstore.kvd.service.event_feed import EventBatch, Subscription, revision_of
 from kvstore.kvd.service.policy import Operation, proven_name
 from kvstore.kvd.service.requests import reply_header
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
-    from kvstore.kvd.api.etcd_compat.streams import ResponseStream
-    from kvstore.kvd.service.event_feed import EventBatch
 
 PROGRESS_INTERVAL: Final = 60.0
 """Seconds without events after which a watch with `progress_notify` gets an empty response."""

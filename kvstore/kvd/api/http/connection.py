@@ -9,15 +9,17 @@ loop, so that clients can't starve each other or the rest of the node.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from kvstore.kvd.api.http.messages import OUTPUT_STEP
-from kvstore.kvd.api.http.quotas import ConnectionQuota
-from kvstore.kvd.api.http.requests import OpenRequests
-from rpcgen_py import rate_limited_logger
+from kvstore.kvd.api.http.quotas import ConnectionQuota, ServerQuotas
+from kvstore.kvd.api.http.requests import Framing, Handler, HttpRequest, OpenRequests
+from rpcgen_py import Peer, rate_limited_logger
 from rpcgen_py.lowlevel import (
     MIN_PROGRESS,
     TIME_SLICE,
@@ -26,14 +28,6 @@ from rpcgen_py.lowlevel import (
     transport_peer,
     unacknowledged_bytes,
 )
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
-
-    from kvstore.kvd.api.http.quotas import ServerQuotas
-    from kvstore.kvd.api.http.requests import Framing, Handler, HttpRequest
-    from rpcgen_py import Peer
 
 log = rate_limited_logger(__name__)
 

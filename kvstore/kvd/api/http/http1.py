@@ -1,9 +1,6 @@
 """HTTP/1.1 (RFC 9112): sequential requests on a persistent connection."""
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING
 
 import h11
 
@@ -17,9 +14,7 @@ from kvstore.kvd.api.http.messages import (
     parse_headers,
     split_output,
 )
-
-if TYPE_CHECKING:
-    from kvstore.kvd.api.http.requests import HttpRequest, OpenRequests
+from kvstore.kvd.api.http.requests import HttpRequest, OpenRequests
 
 
 class Http1:

@@ -4,10 +4,9 @@ Only this module imports `ngh2`, the binding for libnghttp2, which handles frami
 and closes connections that flood the server with useless frames.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import ngh2
 from ngh2 import ErrorCode, NGH2Error
@@ -23,12 +22,8 @@ from kvstore.kvd.api.http.messages import (
     parse_headers,
     split_output,
 )
+from kvstore.kvd.api.http.requests import HttpRequest, OpenRequests
 from rpcgen_py import rate_limited_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.api.http.requests import HttpRequest, OpenRequests
 
 log = rate_limited_logger(__name__)
 

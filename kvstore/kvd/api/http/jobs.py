@@ -10,12 +10,10 @@ A job can await futures and anything built on them, and yields to other jobs wit
 from __future__ import annotations
 
 from asyncio import CancelledError, Future
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from rpcgen_py.lowlevel import set_yielded
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
 
 
 class JobFuture(Future[Any]):

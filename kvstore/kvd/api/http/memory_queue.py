@@ -4,17 +4,13 @@ Any response may grow until the quota is half full, but only one at a time may u
 Otherwise partial responses could fill the quota, and none of them could finish.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py.lowlevel import MemoryQuota
+from rpcgen_py.lowlevel import MemoryQuota
 
 TIMEOUT: Final = 1.0
 """Seconds without progress after which a response gets memory, even if that evicts a connection."""

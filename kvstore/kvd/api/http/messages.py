@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from _sunrpc_stdlib.pickling import PicklableError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
 
 MAX_HEAD: Final = 16 << 10
 """Maximum size in bytes of a request's headers."""

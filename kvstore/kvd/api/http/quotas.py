@@ -5,23 +5,16 @@ untrusted until a handler admits one of its requests. Untrusted connections shar
 a separate memory quota, so a flood of them can't starve authorized clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from kvstore.kvd.api.http.memory_queue import MemoryQueue
-from rpcgen_py import rate_limited_logger
-from rpcgen_py.lowlevel import SMALL_CALL, TIME_SLICE, MemoryQuota, TurnScheduler
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py import Peer
-    from rpcgen_py.lowlevel import LimitName, Limits
+from rpcgen_py import Peer, rate_limited_logger
+from rpcgen_py.lowlevel import SMALL_CALL, TIME_SLICE, LimitName, Limits, MemoryQuota, TurnScheduler
 
 log = rate_limited_logger(__name__)
 

@@ -4,20 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from kvstore.kvd.api.http.jobs import Job
 from kvstore.kvd.api.http.messages import WINDOW, HttpError, HttpResponse, text_response
-from kvstore.kvd.api.http.quotas import RequestQuota
-from rpcgen_py import rate_limited_logger
+from kvstore.kvd.api.http.quotas import ConnectionQuota, RequestQuota
+from rpcgen_py import Peer, rate_limited_logger
 from rpcgen_py.lowlevel import SMALL_CALL
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from kvstore.kvd.api.http.quotas import ConnectionQuota
-    from rpcgen_py import Peer
 
 log = rate_limited_logger(__name__)
 

@@ -1,11 +1,9 @@
 """An HTTP server, which detects each connection's HTTP version from its first bytes."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.kvd.api.http.connection import HttpConnection
 from kvstore.kvd.api.http.http1 import Http1
@@ -26,12 +24,11 @@ except ModuleNotFoundError:  # `ngh2` has no wheel for this platform
 else:
     HAS_HTTP2 = True
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from collections.abc import Callable
 
-    from kvstore.kvd.api.http.requests import Framing, Handler, OpenRequests
-    from rpcgen_py import Address
-    from rpcgen_py.lowlevel import LimitName, Limits, TlsContexts
+from kvstore.kvd.api.http.requests import Framing, Handler, OpenRequests
+from rpcgen_py import Address
+from rpcgen_py.lowlevel import LimitName, Limits, TlsContexts
 
 log = rate_limited_logger(__name__)
 

@@ -3,11 +3,10 @@
 Each scrape reads the current values from the node and its service.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from prometheus_client import CollectorRegistry, PlatformCollector, ProcessCollector
 from prometheus_client.core import (
@@ -19,18 +18,13 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
-from kvstore.kvd.engine.histogram import BOUNDS
+from kvstore.kvd.engine.histogram import BOUNDS, Histogram
+from kvstore.kvd.engine.interface import StatusSource
 from kvstore.kvd.engine.memory import available_memory
 from kvstore.kvd.engine.results import ReplicaStatus
 from kvstore.kvd.service.json_fields import ALARMS
+from kvstore.kvd.service.kv_service import KvService
 from kvstore.kvd.service.limits import Limit, reached_counts
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from kvstore.kvd.engine.histogram import Histogram
-    from kvstore.kvd.engine.interface import StatusSource
-    from kvstore.kvd.service.kv_service import KvService
 
 _UPPER_BOUNDS: Final = (*map(str, BOUNDS), "+Inf")
 """The upper bounds of a histogram's buckets, as Prometheus names them."""

@@ -1,17 +1,10 @@
 """The routes of a node's HTTP port: health checks, and handlers from other modules."""
 
-from __future__ import annotations
+from collections.abc import Mapping
 
-from typing import TYPE_CHECKING
-
-from kvstore.kvd.api.http.messages import HttpError, text_response
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from kvstore.kvd.api.http.messages import HttpResponse
-    from kvstore.kvd.api.http.requests import Handler, HttpRequest
-    from kvstore.kvd.service.health import ProcessHealth
+from kvstore.kvd.api.http.messages import HttpError, HttpResponse, text_response
+from kvstore.kvd.api.http.requests import Handler, HttpRequest
+from kvstore.kvd.service.health import ProcessHealth
 
 
 class HttpPages:

@@ -16,14 +16,9 @@ A node is like a follower: it follows one watch of etcd, and each change leaves 
        └──► errors                 what etcd's errors mean, and whether a retry is safe
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from rpcgen_py import TlsOptions
+from rpcgen_py import TlsOptions
 
 
 class EtcdOptions(Struct, frozen=True, kw_only=True):

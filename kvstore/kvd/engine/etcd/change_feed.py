@@ -7,25 +7,19 @@ watch yet. So each stream begins with that question, and a member that answers i
 The reports that etcd sends by itself, every ten minutes, are in order with the events.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator
 from contextlib import aclosing, suppress
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.engine.errors import NodeError
-from kvstore.kvd.engine.etcd.client import RANGE, WATCH
+from kvstore.kvd.engine.etcd.client import RANGE, WATCH, EtcdClient, EtcdMethod
 from kvstore.kvd.engine.etcd.errors import MemberUnavailableError, rejection
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator
-
-    from kvstore.kvd.engine.etcd.client import EtcdClient, EtcdMethod
 
 MAX_BYTES: Final = 16 << 20
 """Bytes of recent events to keep. This is also the limit for the events of one revision."""

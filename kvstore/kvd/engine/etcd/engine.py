@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import zlib
+from collections.abc import Callable, Coroutine
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, assert_never
+from typing import Any, Final, TypeVar, assert_never
 from urllib.parse import unquote_to_bytes
 
+from google.protobuf.message import Message
 from msgspec import structs
 
 from kvstore._generated import kv
@@ -17,8 +19,11 @@ from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd._generated import raft
 from kvstore.kvd.cache_writer.segment_lifecycle import SegmentKeeper, make_segment
+from kvstore.kvd.config import EngineConfig
 from kvstore.kvd.engine.errors import NodeError, node_failed_error, stale_error, stopping_error
 from kvstore.kvd.engine.etcd import client as methods
+from kvstore.kvd.engine.etcd.change_feed import Change
+from kvstore.kvd.engine.etcd.client import EtcdClient, EtcdMethod
 from kvstore.kvd.engine.etcd.errors import rejection
 from kvstore.kvd.engine.etcd.health import EtcdMonitor, RetryLog
 from kvstore.kvd.engine.etcd.hot_keys import EtcdHotKeys
@@ -33,23 +38,13 @@ from kvstore.kvd.engine.etcd.leases import EtcdLeases
 from kvstore.kvd.engine.etcd.sessions import EtcdSessions, unknown_session
 from kvstore.kvd.engine.etcd.unused_leases import UnusedLeases
 from kvstore.kvd.engine.etcd.watches import EtcdWatches
-from kvstore.kvd.engine.interface import cancel_tasks, future_callback, random_id
+from kvstore.kvd.engine.interface import ReadCall, cancel_tasks, future_callback, random_id
 from kvstore.kvd.engine.results import Commit, EngineStatus, MemberView
 from kvstore.kvd.mvcc import command_results
 from kvstore.kvd.mvcc.command_results import CommandResult, RequestError
 from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY
 from kvstore.kvd.mvcc.log_commands import KeyChange, check_change, leases_of
 from kvstore.kvd.mvcc.ranges import DEFAULT_LIMIT, future_revision, namespaces_page
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from google.protobuf.message import Message
-
-    from kvstore.kvd.config import EngineConfig
-    from kvstore.kvd.engine.etcd.change_feed import Change
-    from kvstore.kvd.engine.etcd.client import EtcdClient, EtcdMethod
-    from kvstore.kvd.engine.interface import ReadCall
 
 Reply = TypeVar("Reply", bound="Message")
 

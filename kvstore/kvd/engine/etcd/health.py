@@ -3,19 +3,14 @@
 etcd's status lacks the quota, and newer versions show it only to root. All users can read /metrics.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.engine.errors import NodeError
-from kvstore.kvd.engine.etcd.client import ALARM, CHECK_TIMEOUT
-
-if TYPE_CHECKING:
-    from kvstore.kvd.engine.etcd.client import EtcdClient
+from kvstore.kvd.engine.etcd.client import ALARM, CHECK_TIMEOUT, EtcdClient
 
 log = logging.getLogger(__name__)
 

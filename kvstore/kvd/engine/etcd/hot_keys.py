@@ -10,32 +10,26 @@ While etcd is down, the memory keeps its keys and grows older. Each new feed cle
 may have been restored from a backup meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from kvstore._generated import kv
 from kvstore.hotcache.interfaces import SegmentError
-from kvstore.hotcache.layout import cache_key_prefix
+from kvstore.hotcache.layout import Hit, cache_key_prefix
+from kvstore.hotcache.reader import SegmentReader
 from kvstore.hotcache.segments import boot_clock, open_reader
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.cache_writer.segment_lifecycle import SegmentKeeper
+from kvstore.kvd.engine.etcd.change_feed import Change, ChangeFeed
 from kvstore.kvd.engine.etcd.health import RetryLog
 from kvstore.kvd.engine.etcd.key_space import KeySpace, ResultTooLargeError, namespaces_root
+from kvstore.kvd.engine.etcd.watches import EtcdWatches
+from kvstore.kvd.engine.interface import ReadCall
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from kvstore.hotcache.layout import Hit
-    from kvstore.hotcache.reader import SegmentReader
-    from kvstore.kvd.cache_writer.segment_lifecycle import SegmentKeeper
-    from kvstore.kvd.engine.etcd.change_feed import Change, ChangeFeed
-    from kvstore.kvd.engine.etcd.watches import EtcdWatches
-    from kvstore.kvd.engine.interface import ReadCall
 
 TICK: Final = 0.1
 """Seconds between two requests for etcd's revision, while somebody reads the memory."""

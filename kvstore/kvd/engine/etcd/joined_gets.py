@@ -3,18 +3,14 @@
 With 100 callers at a time, separate reads would take five times as long.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.engine.etcd.client import READ_TXN
 from kvstore.kvd.mvcc.command_results import RequestError
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
 
 MAX_JOINED: Final = 100
 """Maximum number of gets in a transaction. By default, etcd allows 128 operations."""

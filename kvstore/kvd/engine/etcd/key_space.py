@@ -5,10 +5,9 @@ and our clients see the same keys. Those of other namespaces are `/kv~/NAMESPACE
 is quoted as in a URL (RFC 3986). The keys that nodes need for themselves are below `/kv~~/`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, assert_never
+from typing import Any, Final, assert_never
 from urllib.parse import quote_from_bytes
 
 from msgspec.structs import replace
@@ -28,9 +27,6 @@ from kvstore.kvd.mvcc.ranges import (
     with_txn_limit,
 )
 from kvstore.lock_keys import outside_lock_keys
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
 
 MAX: Final = (1 << 63) - 1
 """The highest number in etcd. No revision gets so high."""

@@ -4,18 +4,19 @@ etcd cannot check our policy. So the node reads the keys of a lease before it us
 misses a key that is attached between the two calls.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 from weakref import WeakValueDictionary
 
 from kvstore._generated import kv
+from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.etcd import client as methods
+from kvstore.kvd.engine.etcd.client import EtcdClient
 from kvstore.kvd.engine.etcd.errors import MemberUnavailableError
 from kvstore.kvd.engine.etcd.key_space import (
     KeySpace,
@@ -24,6 +25,7 @@ from kvstore.kvd.engine.etcd.key_space import (
     seals_root,
     to_lease_id,
 )
+from kvstore.kvd.engine.interface import ReadCall
 from kvstore.kvd.mvcc.command_results import (
     LEASE_KEYS_MAX,
     LeaseGranted,
@@ -33,13 +35,6 @@ from kvstore.kvd.mvcc.command_results import (
 )
 from kvstore.kvd.mvcc.leases import allows_all, foreign_lease_error, unknown_lease_error
 from kvstore.kvd.mvcc.ranges import DEFAULT_LIMIT
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
-
-    from kvstore.kvd._generated import command as commands
-    from kvstore.kvd.engine.etcd.client import EtcdClient
-    from kvstore.kvd.engine.interface import ReadCall
 
 LIST_BATCH: Final = 50
 """Number of leases that a listing reads at the same time. It divides KV_LEASES_MAX."""

@@ -1,9 +1,8 @@
 """The operations of `admin.x` on an etcd cluster. For the others, use `etcdctl`."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import AsyncIterator
+from typing import Any, NoReturn
 
 from kvstore._generated import admin, kv
 from kvstore.kvd._generated import etcd_pb2 as pb
@@ -16,14 +15,10 @@ from kvstore.kvd.engine.etcd.client import (
     RANGE,
     SNAPSHOT,
     STATUS,
+    EtcdClient,
 )
 from kvstore.kvd.engine.etcd.key_space import to_signed
 from kvstore.kvd.mvcc.command_results import RequestError
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from kvstore.kvd.engine.etcd.client import EtcdClient
 
 
 class EtcdOperations:

@@ -8,24 +8,18 @@ lease: it attaches a key whose existence fails every put with this lease, at all
 is then the lease's only key, no other key can be lost with it.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.item import LEASE_OF_KEYS
 from kvstore.kvd._generated import etcd_pb2 as pb
-from kvstore.kvd.engine.etcd.client import LEASE_REVOKE, READ_TXN, TIME_TO_LIVE, TXN
+from kvstore.kvd.engine.etcd.client import LEASE_REVOKE, READ_TXN, TIME_TO_LIVE, TXN, EtcdClient
 from kvstore.kvd.engine.etcd.health import RetryLog
 from kvstore.kvd.engine.etcd.joined_gets import MAX_JOINED
 from kvstore.kvd.engine.etcd.key_space import seals_root
 from kvstore.kvd.mvcc.command_results import RequestError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from kvstore.kvd.engine.etcd.client import EtcdClient
 
 MAX_NEW: Final = 10_000
 MAX_USED: Final = 100_000

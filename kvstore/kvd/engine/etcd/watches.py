@@ -10,27 +10,21 @@ import asyncio
 import logging
 import secrets
 from asyncio import FIRST_COMPLETED
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.engine.errors import NodeError
-from kvstore.kvd.engine.etcd.change_feed import MAX_BYTES, READ_TIMEOUT, ChangeFeed, Scope
-from kvstore.kvd.engine.etcd.client import READ_TXN
+from kvstore.kvd.engine.etcd.change_feed import MAX_BYTES, READ_TIMEOUT, Change, ChangeFeed, Scope
+from kvstore.kvd.engine.etcd.client import READ_TXN, EtcdClient
 from kvstore.kvd.engine.etcd.health import RetryLog
-from kvstore.kvd.engine.etcd.key_space import MAX
+from kvstore.kvd.engine.etcd.key_space import MAX, KeySpace
 from kvstore.kvd.mvcc.keyspace import bounds
 from kvstore.kvd.mvcc.range_index import RangeIndex
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
-
-    from kvstore.kvd.engine.etcd.change_feed import Change
-    from kvstore.kvd.engine.etcd.client import EtcdClient
-    from kvstore.kvd.engine.etcd.key_space import KeySpace
 
 log = logging.getLogger(__name__)
 

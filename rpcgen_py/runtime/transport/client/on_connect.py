@@ -1,8 +1,8 @@
 """The option `on_connect`: a function that makes the first calls on each new link."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Any, Final
+from weakref import ref
 
 from rpcgen_py.runtime.errors import (
     ConnectError,
@@ -11,12 +11,7 @@ from rpcgen_py.runtime.errors import (
     OnConnectError,
     ReplyTimeout,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from weakref import ref
-
-    from rpcgen_py.runtime.wire.address import Address
+from rpcgen_py.runtime.wire.address import Address
 
 NO_REPLY_ERRORS: Final = (NotSentError, ConnectionLostError, ReplyTimeout)
 

@@ -1,31 +1,24 @@
 """The address of a client's server, which can change while the client is open."""
 
-from __future__ import annotations
-
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rpcgen_py.runtime.errors import ConnectError, RpcError
-from rpcgen_py.runtime.programs.program import null_procedure
+from rpcgen_py.runtime.programs.program import Procedure, null_procedure
 from rpcgen_py.runtime.transport.client.options import ClientSettings, target_for
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT
 from rpcgen_py.runtime.transport.sockets.address_rotation import Rotation
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import find_responding_address
 from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
-from rpcgen_py.runtime.wire.address import is_this_host, parse_address
+from rpcgen_py.runtime.transport.sockets.system import AddrInfo
+from rpcgen_py.runtime.transport.sockets.waiting import Waiter
+from rpcgen_py.runtime.wire.address import Address, is_this_host, parse_address
 from rpcgen_py.runtime.wire.precomputed_headers import MARK_SIZE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.transport.sockets.system import AddrInfo
-    from rpcgen_py.runtime.transport.sockets.waiting import Waiter
-    from rpcgen_py.runtime.wire.address import Address
 
 LISTEN_ADVICE: Final = 'start it with host="" or --listen=0.0.0.0'
 """How to let other hosts reach a server, with `serve` and with our commands."""

@@ -16,24 +16,28 @@ import socket
 import sys
 import threading
 import time
+from concurrent.futures import Future
 from contextvars import copy_context
 from ipaddress import ip_address
 from struct import Struct
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime.errors import RemoteSystemError
+from rpcgen_py.runtime.programs.context import Peer
 from rpcgen_py.runtime.protocol.duplicate_request_cache import (
     RUN,
     DuplicateRequestCache,
     Key,
     call_key,
 )
-from rpcgen_py.runtime.protocol.server_call import late_reply, run_call
-from rpcgen_py.runtime.protocol.server_core import Call, ServerConnection
+from rpcgen_py.runtime.protocol.server_call import DecodedHeader, late_reply, run_call
+from rpcgen_py.runtime.protocol.server_core import Call, ServerConnection, ServerCore
+from rpcgen_py.runtime.transport.server.limits import Limits
+from rpcgen_py.runtime.transport.server.listeners import Listener
 from rpcgen_py.runtime.transport.sockets.system import (
     DONT_WAIT,
     READABLE,
@@ -44,15 +48,6 @@ from rpcgen_py.runtime.transport.sockets.system import (
     unmap_ipv4,
 )
 from rpcgen_py.runtime.wire.precomputed_headers import MARK_SIZE
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from rpcgen_py.runtime.programs.context import Peer
-    from rpcgen_py.runtime.protocol.server_call import DecodedHeader
-    from rpcgen_py.runtime.protocol.server_core import ServerCore
-    from rpcgen_py.runtime.transport.server.limits import Limits
-    from rpcgen_py.runtime.transport.server.listeners import Listener
 
 log = rate_limited_logger(__name__)
 

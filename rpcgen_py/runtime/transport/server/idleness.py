@@ -1,22 +1,17 @@
 """The rules for closing idle connections, which both servers share. No I/O."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from _sunrpc_stdlib.socket_owners import SHORTAGE_ERRORS
+from rpcgen_py.runtime.programs.context import Peer
+from rpcgen_py.runtime.transport.server.limits import Limits
 from rpcgen_py.runtime.transport.sockets.system import MIN_PROGRESS
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from rpcgen_py.runtime.programs.context import Peer
-    from rpcgen_py.runtime.transport.server.limits import Limits
-    from rpcgen_py.runtime.wire.address import Address
-    from rpcgen_py.runtime.wire.record_marking import RecordParser
+from rpcgen_py.runtime.wire.address import Address
+from rpcgen_py.runtime.wire.record_marking import RecordParser
 
 log = rate_limited_logger(__name__)
 

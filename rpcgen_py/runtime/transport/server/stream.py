@@ -6,20 +6,15 @@
 The subclasses in `blocking` and `aio` add the socket, and differ in how they wait.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from enum import Enum
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.protocol.server_core import Call
+from rpcgen_py.runtime.protocol.server_core import Call, ServerConnection, ServerCore
+from rpcgen_py.runtime.transport.server.limits import Limits
 from rpcgen_py.runtime.wire.record_marking import RecordError
-
-if TYPE_CHECKING:
-    from rpcgen_py.runtime.protocol.server_core import ServerConnection, ServerCore
-    from rpcgen_py.runtime.transport.server.limits import Limits
 
 log = rate_limited_logger(__name__)
 

@@ -7,19 +7,13 @@ nearly all servers do. Systems other than Linux report a closed port only to con
 there the client connects at once.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py.runtime.transport.sockets.system import SocketAddress
+from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT, SocketAddress
 
 _RECVERR: Final = {
     socket.AF_INET: (socket.IPPROTO_IP, 11),

@@ -11,8 +11,6 @@ procedure 0 at several addresses, because the server could execute any other cal
 another user could listen at ::1, and attract clients by keeping the real server busy.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket
@@ -21,23 +19,22 @@ from itertools import zip_longest
 from math import inf
 from selectors import EVENT_READ, EVENT_WRITE
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rpcgen_py.runtime.errors import ConnectError
 from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
+from rpcgen_py.runtime.transport.sockets.source import ClientSockets
 from rpcgen_py.runtime.transport.sockets.system import (
     AF_UNIX,
+    AddrInfo,
+    SocketAddress,
     reason_of,
     reject_self_connection,
     reraise_signal_error,
     set_up_stream,
 )
-
-if TYPE_CHECKING:
-    from rpcgen_py.runtime.transport.sockets.source import ClientSockets
-    from rpcgen_py.runtime.transport.sockets.system import AddrInfo, SocketAddress
-    from rpcgen_py.runtime.transport.sockets.waiting import Waiter
-    from rpcgen_py.runtime.wire.address import Address
+from rpcgen_py.runtime.transport.sockets.waiting import Waiter
+from rpcgen_py.runtime.wire.address import Address
 
 ATTEMPT_DELAY: Final = 0.25
 """Seconds until the next address is tried, as RFC 8305 §8 recommends."""

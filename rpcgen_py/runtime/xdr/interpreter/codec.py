@@ -3,12 +3,10 @@
 `xdrlib3` reads and writes the numbers and the padding, so generated codecs are tested against it.
 """
 
-from __future__ import annotations
-
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 from struct import calcsize, unpack
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from xdrlib3 import ConversionError, Packer, Unpacker
 
@@ -38,9 +36,6 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
     to_integer,
 )
 from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT, count_empty, counting_limit
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _ANY_BITS: Final[Mapping[xdr.Integer | xdr.Float, tuple[str, str]]] = {
     xdr.Integer(32, signed=True): ("int", "i"),

@@ -12,27 +12,22 @@ Anyone who can connect may see numbers. Only two kinds of viewers may see the na
 - Owners of a client certificate, if the policy lets them read the key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
 import time
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from kvstore.hotcache.inspector import ROUND_SECONDS, hottest
+from kvstore.hotcache.inspector import ROUND_SECONDS, HotKey, hottest
 from kvstore.hotcache.segments import open_inspector, unsupported_reason
 from kvstore.item import as_json
+from kvstore.kvd.api.http.requests import HttpRequest
 from kvstore.kvd.service.json_fields import write_rate_fields
+from kvstore.kvd.service.kv_service import KvService
 from kvstore.kvd.service.policy import is_own_uid
 from rpcgen_py import Identity
 from rpcgen_py.lowlevel import is_this_host
-
-if TYPE_CHECKING:
-    from kvstore.hotcache.inspector import HotKey
-    from kvstore.kvd.api.http.requests import HttpRequest
-    from kvstore.kvd.service.kv_service import KvService
 
 MAX_KEYS: Final = 10
 """Maximum number of keys to show."""

@@ -8,36 +8,31 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from kvstore._generated import admin, kv
 from kvstore.kvd.engine.addresses import is_loopback
+from kvstore.kvd.engine.interface import StatusSource
 from kvstore.kvd.engine.memory import resident_bytes
 from kvstore.kvd.engine.results import MemberView, ReplicaStatus, spare_voters
-from kvstore.kvd.service.forwarding import ask_member
+from kvstore.kvd.service.forwarding import LeaderForwarder, ask_member
 from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.json_fields import ALARMS, ROLES
-from kvstore.kvd.service.procedures import MEMBER_LIST, STATUS
+from kvstore.kvd.service.kv_service import KvService
+from kvstore.kvd.service.procedures import MEMBER_LIST, STATUS, AnySpec
 from kvstore.kvd.service.status import (
     CACHE_SECONDS,
     STATUS_PAGE,
     WINDOW,
     RecentRequests,
+    Traffic,
     package_version,
 )
 from rpcgen_py import parse_address
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
-    from kvstore.kvd.engine.interface import StatusSource
-    from kvstore.kvd.service.forwarding import LeaderForwarder
-    from kvstore.kvd.service.kv_service import KvService
-    from kvstore.kvd.service.procedures import AnySpec
-    from kvstore.kvd.service.status import Traffic
 
 LEADER_TIMEOUT: Final = 0.5
 """Seconds to wait for the leader's reply."""

@@ -1,27 +1,23 @@
 """The HTTP resources `/` and `/status.json`."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from base64 import b64encode
 from hashlib import sha256
 from importlib.resources import files
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from kvstore.kvd.api.http.messages import HttpResponse
+from kvstore.kvd.api.http.requests import HttpRequest
 from kvstore.kvd.api.monitoring.status_page.hot_keys import HottestKeys, changes_visible_to
 from kvstore.kvd.api.monitoring.status_page.overview import Overview, not_serving
+from kvstore.kvd.engine.interface import StatusSource
 from kvstore.kvd.mvcc.command_results import RequestError
-
-if TYPE_CHECKING:
-    from kvstore.kvd.api.http.requests import HttpRequest
-    from kvstore.kvd.engine.interface import StatusSource
-    from kvstore.kvd.service.health import ProcessHealth
-    from kvstore.kvd.service.kv_service import KvService
+from kvstore.kvd.service.health import ProcessHealth
+from kvstore.kvd.service.kv_service import KvService
 
 CACHE_SECONDS: Final = 0.9
 """Seconds for which the statistics are cached, so that many open pages add little load."""

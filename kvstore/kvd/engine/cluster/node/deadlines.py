@@ -1,15 +1,11 @@
 """The deadlines of the calls that wait in a replica, and the clock that they are on."""
 
-from __future__ import annotations
-
+import asyncio
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    import asyncio
-
-    from kvstore.kvd.engine.cluster.replica.replica import Replica
+from kvstore.kvd.engine.cluster.replica.replica import Replica
 
 SWEEP_INTERVAL: Final = 0.02
 """Seconds between sweeps, which reject expired calls, and drop reads whose client is gone."""

@@ -10,15 +10,22 @@ Meanwhile, the node acknowledges no entry and does not vote. All entries that it
 are in the snapshot or in memory, since only applied entries are dropped from memory.
 """
 
-from __future__ import annotations
-
 import logging
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
-from kvstore.kvd.engine.cluster.node.recovery import rewrite_log
+from kvstore.kvd._generated import raft
+from kvstore.kvd.config import NodeConfig
+from kvstore.kvd.engine.cluster.node.log_writer import LogQueue
+from kvstore.kvd.engine.cluster.node.recovery import Recovered, rewrite_log
+from kvstore.kvd.engine.cluster.node.snapshotter import Snapshotter
+from kvstore.kvd.engine.cluster.replica.interfaces import DiskExecutor
+from kvstore.kvd.engine.cluster.replica.replica import Replica
 from kvstore.kvd.storage.directory import (
+    DirectoryLock,
     read_identity,
     read_shared_memory_id,
     was_started,
@@ -27,22 +34,9 @@ from kvstore.kvd.storage.directory import (
 )
 from kvstore.kvd.storage.errors import CorruptionError, DirectoryLockedError, StorageError
 from kvstore.kvd.storage.layout import IDENTITY, LOCK
+from kvstore.kvd.storage.snapshots import SnapshotFile
 from kvstore.kvd.storage.stored_log import SnapshotPoint
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from kvstore.kvd._generated import raft
-    from kvstore.kvd.config import NodeConfig
-    from kvstore.kvd.engine.cluster.node.log_writer import LogQueue
-    from kvstore.kvd.engine.cluster.node.recovery import Recovered
-    from kvstore.kvd.engine.cluster.node.snapshotter import Snapshotter
-    from kvstore.kvd.engine.cluster.replica.interfaces import DiskExecutor
-    from kvstore.kvd.engine.cluster.replica.replica import Replica
-    from kvstore.kvd.storage.directory import DirectoryLock
-    from kvstore.kvd.storage.snapshots import SnapshotFile
-    from kvstore.kvd.storage.vfs import Vfs
+from kvstore.kvd.storage.vfs import Vfs
 
 log = logging.getLogger(__name__)
 

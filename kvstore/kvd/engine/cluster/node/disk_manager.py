@@ -1,33 +1,25 @@
 """Limits on a node's use of disk and memory: snapshots, and free space."""
 
-from __future__ import annotations
-
+import asyncio
 import logging
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
-from kvstore.kvd.engine.cluster.node.recovery import KEPT_SIZE
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd._generated import raft
+from kvstore.kvd.config import NodeConfig
+from kvstore.kvd.engine.cluster.node.log_writer import LogQueue
+from kvstore.kvd.engine.cluster.node.recovery import KEPT_SIZE, Recovered
 from kvstore.kvd.engine.cluster.node.resource_monitor import ResourceMonitor
 from kvstore.kvd.engine.cluster.node.snapshotter import SnapshotPolicy, Snapshotter
-from kvstore.kvd.engine.errors import no_space_error
-from kvstore.kvd.engine.memory import Share, available_memory
+from kvstore.kvd.engine.cluster.replica.interfaces import ChunkPort, DiskExecutor
+from kvstore.kvd.engine.cluster.replica.replica import Replica
+from kvstore.kvd.engine.errors import NodeError, no_space_error
+from kvstore.kvd.engine.memory import Memory, Share, available_memory
 from kvstore.kvd.storage.directory import write_last_led_term
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
-
-    from kvstore.kvd._generated import command as commands
-    from kvstore.kvd._generated import raft
-    from kvstore.kvd.config import NodeConfig
-    from kvstore.kvd.engine.cluster.node.log_writer import LogQueue
-    from kvstore.kvd.engine.cluster.node.recovery import Recovered
-    from kvstore.kvd.engine.cluster.replica.interfaces import ChunkPort, DiskExecutor
-    from kvstore.kvd.engine.cluster.replica.replica import Replica
-    from kvstore.kvd.engine.errors import NodeError
-    from kvstore.kvd.engine.memory import Memory
-    from kvstore.kvd.storage.vfs import Vfs
+from kvstore.kvd.storage.vfs import Vfs
 
 Result = TypeVar("Result")
 log = logging.getLogger(__name__)

@@ -1,17 +1,13 @@
 """The process's heap: returning freed memory, and short pauses of Python's garbage collector."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from kvstore.kvd.engine.cluster.replica.interfaces import DiskExecutor
 from kvstore.kvd.engine.memory import Share
-
-if TYPE_CHECKING:
-    from kvstore.kvd.engine.cluster.replica.interfaces import DiskExecutor
-    from kvstore.kvd.mvcc.state_machine import StateMachine
+from kvstore.kvd.mvcc.state_machine import StateMachine
 
 TRIM_INTERVAL_NS: Final = 1_000_000_000
 """Minimum time between calls of malloc_trim(3)."""

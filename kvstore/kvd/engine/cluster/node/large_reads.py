@@ -19,21 +19,17 @@ large replies share a budget of a few megabytes per iteration.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
+from kvstore._generated import kv
 from kvstore.kvd.engine.errors import deadline_error, disconnect_error
-from kvstore.kvd.engine.interface import future_callback
+from kvstore.kvd.engine.interface import ReadCall, future_callback
 from kvstore.kvd.engine.queues import IterationBudget
+from kvstore.kvd.engine.results import Commit
 from kvstore.kvd.mvcc.command_results import RequestError, items_of, items_size
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore._generated import kv
-    from kvstore.kvd.engine.interface import ReadCall
-    from kvstore.kvd.engine.results import Commit
-    from kvstore.kvd.mvcc.ranges import RangeRead
+from kvstore.kvd.mvcc.ranges import RangeRead
 
 LARGE_REPLY: Final = 16 << 10
 """Bytes above which a reply may have to wait."""

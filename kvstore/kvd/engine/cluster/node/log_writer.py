@@ -11,33 +11,28 @@ so the event loop's thread writes small batches itself.
 Nothing here reads the log, because the Raft core has all entries that it needs in memory.
 """
 
-from __future__ import annotations
-
+import asyncio
 import logging
 import os
 import threading
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
+from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.histogram import BOUNDS, Histogram
 from kvstore.kvd.raft.messages import payload_size
+from kvstore.kvd.raft.output import Write
 from kvstore.kvd.storage.errors import DiskFullError, StorageError
 from kvstore.kvd.storage.stored_log import SnapshotPoint
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable, Sequence
-
-    from kvstore.kvd._generated import raft
-    from kvstore.kvd.raft.output import Write
-    from kvstore.kvd.storage.wal import Wal
+from kvstore.kvd.storage.wal import Wal
 
 log = logging.getLogger(__name__)
 

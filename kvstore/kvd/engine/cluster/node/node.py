@@ -1,55 +1,58 @@
 """A node that stores its data on its own disk rather than in an etcd cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
+from collections.abc import Callable
 from contextlib import AsyncExitStack, closing
 from functools import partial
 from time import sleep, time_ns
-from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple, Self
+from typing import ClassVar, Final, NamedTuple, Self
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import raft
-from kvstore.kvd.cache_writer.segment_lifecycle import make_segment
+from kvstore.kvd.cache_writer.segment_lifecycle import SegmentKeeper, make_segment
+from kvstore.kvd.config import NodeConfig
 from kvstore.kvd.engine.cluster.node.deadlines import BootClock
 from kvstore.kvd.engine.cluster.node.deleted_files import DeletedFileDetector
 from kvstore.kvd.engine.cluster.node.disk_manager import DiskManager, DiskWorker
 from kvstore.kvd.engine.cluster.node.heap import KeyPromoter, MallocTrimmer
 from kvstore.kvd.engine.cluster.node.log_writer import LogWriter
 from kvstore.kvd.engine.cluster.node.read_path import ReadPathMixin
-from kvstore.kvd.engine.cluster.node.recovery import recover
+from kvstore.kvd.engine.cluster.node.recovery import InitialCluster, Recovered, recover
 from kvstore.kvd.engine.cluster.node.space_waiters import SpaceWaiters
 from kvstore.kvd.engine.cluster.replica.compaction import Retention
-from kvstore.kvd.engine.cluster.replica.interfaces import NodeUnavailableError, ReplicaInterfaces
+from kvstore.kvd.engine.cluster.replica.interfaces import (
+    ChunkPort,
+    NetworkPort,
+    NodeUnavailableError,
+    OtherMembers,
+    ReplicaInterfaces,
+)
 from kvstore.kvd.engine.cluster.replica.maintenance import Maintenance, MaintenanceOptions
-from kvstore.kvd.engine.cluster.replica.options import MAX_LOG_BYTES, THIS_RELEASE, ReplicaOptions
+from kvstore.kvd.engine.cluster.replica.options import (
+    MAX_LOG_BYTES,
+    THIS_RELEASE,
+    ReplicaOptions,
+    SoftwareRelease,
+)
 from kvstore.kvd.engine.cluster.replica.replica import Replica
 from kvstore.kvd.engine.errors import NodeError, SpaceShortageError, deadline_error
-from kvstore.kvd.engine.interface import future_callback
+from kvstore.kvd.engine.interface import Caller, future_callback
 from kvstore.kvd.engine.memory import Share
 from kvstore.kvd.engine.queues import Slots
-from kvstore.kvd.engine.results import ReplicaStatus
+from kvstore.kvd.engine.results import Commit, ReplicaStatus
+from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.log_commands import check_change, check_put, may_scan_keys
 from kvstore.kvd.mvcc.members import new_member
 from kvstore.kvd.raft.options import ELECTION_TICKS
-from kvstore.kvd.storage.directory import read_shared_memory_id, write_shared_memory_id
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.cache_writer.segment_lifecycle import SegmentKeeper
-    from kvstore.kvd.config import NodeConfig
-    from kvstore.kvd.engine.cluster.node.recovery import InitialCluster, Recovered
-    from kvstore.kvd.engine.cluster.replica.interfaces import ChunkPort, NetworkPort, OtherMembers
-    from kvstore.kvd.engine.cluster.replica.options import SoftwareRelease
-    from kvstore.kvd.engine.interface import Caller
-    from kvstore.kvd.engine.results import Commit
-    from kvstore.kvd.mvcc.command_results import RequestError
-    from kvstore.kvd.storage.directory import DirectoryLock
-    from kvstore.kvd.storage.vfs import Vfs
+from kvstore.kvd.storage.directory import (
+    DirectoryLock,
+    read_shared_memory_id,
+    write_shared_memory_id,
+)
+from kvstore.kvd.storage.vfs import Vfs
 
 log = logging.getLogger(__name__)
 

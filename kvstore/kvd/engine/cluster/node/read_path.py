@@ -2,29 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from kvstore._generated import kv
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd.cache_writer.segment_lifecycle import SegmentKeeper
 from kvstore.kvd.engine.cluster.node.deadlines import Deadlines
 from kvstore.kvd.engine.cluster.node.large_reads import LARGE_REPLY, LargeReplies, RangeScheduler
+from kvstore.kvd.engine.cluster.replica.replica import Replica
 from kvstore.kvd.engine.errors import NodeError, disconnect_error
-from kvstore.kvd.engine.interface import future_callback, random_id
-from kvstore.kvd.mvcc.command_results import ErrorResult, RequestError, items_of, items_size
+from kvstore.kvd.engine.interface import ReadCall, ReadItem, future_callback, random_id
+from kvstore.kvd.engine.results import ReadIndexResult
+from kvstore.kvd.mvcc.command_results import (
+    ErrorResult,
+    RequestError,
+    TxnDone,
+    items_of,
+    items_size,
+)
 from kvstore.kvd.mvcc.log_commands import check_change, may_scan_keys
 from kvstore.kvd.mvcc.ranges import future_revision
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
-
-    from kvstore.kvd._generated import command as commands
-    from kvstore.kvd.cache_writer.segment_lifecycle import SegmentKeeper
-    from kvstore.kvd.engine.cluster.replica.replica import Replica
-    from kvstore.kvd.engine.interface import ReadCall, ReadItem
-    from kvstore.kvd.engine.results import ReadIndexResult
-    from kvstore.kvd.mvcc.command_results import TxnDone
-    from kvstore.kvd.mvcc.state_machine import StateMachine
+from kvstore.kvd.mvcc.state_machine import StateMachine
 
 _FEW_KEYS: Final = 8
 """The number of keys that the range scheduler charges for a transaction without ranges."""

@@ -15,23 +15,20 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore.kvd._generated import raft
+from kvstore.kvd.engine.cluster.node.resource_monitor import ResourceMonitor
+from kvstore.kvd.engine.cluster.replica.interfaces import DiskExecutor
+from kvstore.kvd.engine.cluster.replica.replica import Replica
+from kvstore.kvd.mvcc.snapshot_reader import SnapshotReader
+from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.raft.errors import InvariantError
 from kvstore.kvd.storage.errors import CorruptionError, StorageError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.engine.cluster.node.resource_monitor import ResourceMonitor
-    from kvstore.kvd.engine.cluster.replica.interfaces import DiskExecutor
-    from kvstore.kvd.engine.cluster.replica.replica import Replica
-    from kvstore.kvd.mvcc.snapshot_reader import SnapshotReader
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-    from kvstore.kvd.storage.snapshots import ReceivedSnapshotFile, SnapshotFile, SnapshotStore
+from kvstore.kvd.storage.snapshots import ReceivedSnapshotFile, SnapshotFile, SnapshotStore
 
 log = logging.getLogger(__name__)
 

@@ -6,18 +6,22 @@ import logging
 import os
 import sys
 from collections import deque
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import raft
+from kvstore.kvd.config import NodeConfig
 from kvstore.kvd.engine.cluster.replica.interfaces import unknown_format_error
-from kvstore.kvd.engine.cluster.replica.options import THIS_RELEASE
+from kvstore.kvd.engine.cluster.replica.options import THIS_RELEASE, SoftwareRelease
 from kvstore.kvd.engine.memory import Share, available_memory
 from kvstore.kvd.mvcc.keyspace import CLUSTER
 from kvstore.kvd.mvcc.log_commands import UnknownCommandError, replace_policy
 from kvstore.kvd.mvcc.members import members_of, new_member
 from kvstore.kvd.mvcc.snapshot_reader import MalformedSnapshotError
+from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.raft.members import changed_members, conf_change_of
 from kvstore.kvd.raft.messages import ENTRY_OVERHEAD
 from kvstore.kvd.raft.options import SavedLog
@@ -35,22 +39,11 @@ from kvstore.kvd.storage.errors import CorruptionError, DiskFullError, is_disk_f
 from kvstore.kvd.storage.layout import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
 from kvstore.kvd.storage.recovery import list_segments, read_log, stored_identity
 from kvstore.kvd.storage.segment_format import LogOwner
-from kvstore.kvd.storage.snapshots import SnapshotStore, cluster_of_snapshots
-from kvstore.kvd.storage.stored_log import SnapshotPoint
-from kvstore.kvd.storage.vfs import OsVfs, repeat_if_deleted
+from kvstore.kvd.storage.snapshots import SnapshotFile, SnapshotStore, cluster_of_snapshots
+from kvstore.kvd.storage.stored_log import SnapshotPoint, StoredLog
+from kvstore.kvd.storage.vfs import OsVfs, Vfs, repeat_if_deleted
 from kvstore.kvd.storage.wal import Wal, random_salt
 from rpcgen_py.errors import XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from pathlib import Path
-
-    from kvstore.kvd.config import NodeConfig
-    from kvstore.kvd.engine.cluster.replica.options import SoftwareRelease
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-    from kvstore.kvd.storage.snapshots import SnapshotFile
-    from kvstore.kvd.storage.stored_log import StoredLog
-    from kvstore.kvd.storage.vfs import Vfs
 
 logger = logging.getLogger(__name__)
 

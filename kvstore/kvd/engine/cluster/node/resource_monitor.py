@@ -25,23 +25,17 @@ Memory has the same levels. Its reserve is smaller, because a snapshot needs lit
 lowest level begins at a quarter of the reserve.
 """
 
-from __future__ import annotations
-
 import sys
+from collections.abc import Callable
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from kvstore.kvd.engine.errors import no_space_error
+from kvstore.kvd._generated import command as commands
+from kvstore.kvd._generated import raft
+from kvstore.kvd.engine.errors import NodeError, no_space_error
 from kvstore.kvd.engine.memory import Memory, Share, available_memory
 from kvstore.kvd.mvcc import log_commands
 from kvstore.kvd.raft.messages import payload_size
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd._generated import command as commands
-    from kvstore.kvd._generated import raft
-    from kvstore.kvd.engine.errors import NodeError
 
 
 class ResourceLevel(IntEnum):

@@ -6,18 +6,13 @@ is limited, so that a slow follower is not overloaded. If a reply is missing or 
 sender waits for the other replies, and then requests the offset again.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.kvd._generated import raft
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.engine.cluster.replica.interfaces import ChunkPort, DiskExecutor
-    from kvstore.kvd.storage.snapshots import CheckedFile
+from kvstore.kvd.engine.cluster.replica.interfaces import ChunkPort, DiskExecutor
+from kvstore.kvd.storage.snapshots import CheckedFile
 
 MAX_IN_FLIGHT: Final = 64
 """Maximum number of chunks that are in flight or being read."""

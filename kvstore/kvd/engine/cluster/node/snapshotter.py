@@ -17,29 +17,26 @@ the disk is slow.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
+from kvstore.kvd._generated import raft
+from kvstore.kvd.engine.cluster.node.log_writer import LogQueue
 from kvstore.kvd.engine.cluster.node.received_snapshots import ReceivedSnapshots
 from kvstore.kvd.engine.cluster.node.recovery import KEPT_SIZE
+from kvstore.kvd.engine.cluster.node.resource_monitor import ResourceMonitor
 from kvstore.kvd.engine.cluster.node.sent_snapshots import SnapshotSender
+from kvstore.kvd.engine.cluster.replica.interfaces import ChunkPort, DiskExecutor
+from kvstore.kvd.engine.cluster.replica.replica import Replica
+from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.storage.errors import CorruptionError, DiskFullError
+from kvstore.kvd.storage.snapshots import SnapshotFile, SnapshotStore, SnapshotWriter
 from kvstore.kvd.storage.stored_log import SnapshotPoint
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from kvstore.kvd._generated import raft
-    from kvstore.kvd.engine.cluster.node.log_writer import LogQueue
-    from kvstore.kvd.engine.cluster.node.resource_monitor import ResourceMonitor
-    from kvstore.kvd.engine.cluster.replica.interfaces import ChunkPort, DiskExecutor
-    from kvstore.kvd.engine.cluster.replica.replica import Replica
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-    from kvstore.kvd.storage.snapshots import SnapshotFile, SnapshotStore, SnapshotWriter
 
 log = logging.getLogger(__name__)
 

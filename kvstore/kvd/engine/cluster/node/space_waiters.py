@@ -7,16 +7,12 @@ means that the keys themselves do not fit, or that other programs have taken the
 The limits on calls in progress also limit the waiting changes.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from kvstore.kvd.engine.errors import SpaceShortageError
 from kvstore.kvd.mvcc.command_results import RequestError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _SHARE_OF_TIMEOUT: Final = 3 / 4
 """The part of its remaining time that a change may wait, so that its caller learns the reason."""

@@ -7,22 +7,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.kvd._generated import raft
+from kvstore.kvd.engine.cluster.peers.channels import MemberChannel
+from kvstore.kvd.engine.cluster.peers.connection import P, Result
+from kvstore.kvd.engine.cluster.replica.interfaces import HashedRange
 from kvstore.kvd.engine.interface import cancel_tasks
 from kvstore.kvd.engine.memory import Share
+from rpcgen_py import Procedure
 from rpcgen_py.errors import NotSentError, RpcError, XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.engine.cluster.peers.channels import MemberChannel
-    from kvstore.kvd.engine.cluster.peers.connection import P, Result
-    from kvstore.kvd.engine.cluster.replica.interfaces import HashedRange
-    from rpcgen_py import Procedure
-    from rpcgen_py.lowlevel import PendingCall
+from rpcgen_py.lowlevel import PendingCall
 
 log = logging.getLogger(__name__)
 

@@ -15,21 +15,24 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.addresses import is_loopback
-from kvstore.kvd.engine.cluster.peers.connection import STEP_TIMEOUT, PeerConnection
-from kvstore.kvd.engine.cluster.peers.handshake import ClusterKeyMismatchError, HandshakeError
+from kvstore.kvd.engine.cluster.peers.connection import (
+    STEP_TIMEOUT,
+    PeerConnection,
+    PeerCredentials,
+)
+from kvstore.kvd.engine.cluster.peers.handshake import (
+    ClusterKeyMismatchError,
+    HandshakeError,
+    HandshakeRules,
+)
 from kvstore.kvd.engine.interface import cancel_tasks, start_background_task
 from rpcgen_py import parse_address
 from rpcgen_py.errors import RpcError, XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-
-    from kvstore.kvd.engine.cluster.peers.connection import PeerCredentials
-    from kvstore.kvd.engine.cluster.peers.handshake import HandshakeRules
 
 _RETRY_INTERVAL: Final = 0.1
 """Seconds between two hellos to one address."""

@@ -20,20 +20,15 @@ get each other's hellos and the result, but neither uses the connection for anyt
 decides which nodes to accept.
 """
 
-from __future__ import annotations
-
 import hmac
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
 
 from kvstore.kvd._generated import raft
+from kvstore.kvd._generated.raft import hello, hello_answer, hello_proof
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.mvcc.terms import TermHistory
 from kvstore.kvd.storage.directory import NO_DIRECTORY_ID
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from kvstore.kvd._generated.raft import hello, hello_answer, hello_proof
 
 _CALLED_LABEL: Final = b"sunrpc-kv called"
 _CALLER_LABEL: Final = b"sunrpc-kv caller"

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from kvstore.kvd._generated import raft
-from kvstore.kvd.engine.cluster.replica.interfaces import unknown_format_error
+from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces, unknown_format_error
+from kvstore.kvd.engine.cluster.replica.options import ReplicaOptions
 from kvstore.kvd.mvcc.log_commands import UnknownCommandError
+from kvstore.kvd.mvcc.state_machine import StateMachine
+from kvstore.kvd.raft.core import Raft
 from rpcgen_py.errors import XdrError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces
-    from kvstore.kvd.engine.cluster.replica.options import ReplicaOptions
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-    from kvstore.kvd.raft.core import Raft
 
 
 class Applier:

@@ -3,15 +3,12 @@
 `kvstore.kvd.mvcc.garbage_collector` then removes them.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-if TYPE_CHECKING:
-    from kvstore.kvd.mvcc.state_machine import StateMachine
+from kvstore.kvd.mvcc.state_machine import StateMachine
 
 log = logging.getLogger(__name__)
 

@@ -11,18 +11,13 @@ not changed.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Generator
+from collections.abc import Set as AbstractSet
+from typing import Final, NamedTuple
 
 from kvstore.kvd._generated import raft
-from kvstore.kvd.engine.cluster.replica.interfaces import NO_CONTENT, HashedRange
-
-if TYPE_CHECKING:
-    from collections.abc import Generator
-    from collections.abc import Set as AbstractSet
-
-    from kvstore.kvd.engine.cluster.replica.interfaces import Clock
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-
+from kvstore.kvd.engine.cluster.replica.interfaces import NO_CONTENT, Clock, HashedRange
+from kvstore.kvd.mvcc.state_machine import StateMachine
 
 ROUND_MAX_NS: Final = 600_000_000_000
 """Maximum duration of a round. Members whose hashes are not ready by then are skipped."""

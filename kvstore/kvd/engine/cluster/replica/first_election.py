@@ -10,18 +10,14 @@ The members of a new cluster have promised nothing, so they elect a leader as so
 are connected. An earlier leader would count a member that is still creating its log as unreachable.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.kvd._generated import raft
-
-if TYPE_CHECKING:
-    from kvstore.kvd.engine.cluster.replica.cluster_view import ClusterView
-    from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces
-    from kvstore.kvd.engine.cluster.replica.options import ReplicaOptions
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-    from kvstore.kvd.raft.core import Raft
+from kvstore.kvd.engine.cluster.replica.cluster_view import ClusterView
+from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces
+from kvstore.kvd.engine.cluster.replica.options import ReplicaOptions
+from kvstore.kvd.mvcc.state_machine import StateMachine
+from kvstore.kvd.raft.core import Raft
 
 _STARTUP_TIMEOUTS: Final = 2
 """Number of election timeouts for which a new cluster waits for its slowest member."""

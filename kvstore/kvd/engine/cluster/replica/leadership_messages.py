@@ -5,18 +5,14 @@ the service as WARNING. The causes come from the Raft core's events. Membership 
 warnings too, so that the default log shows when the quorum changed.
 """
 
-from __future__ import annotations
-
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.kvd._generated import raft
+from kvstore.kvd.engine.cluster.replica.interfaces import Clock
 from kvstore.kvd.raft.members import NOBODY
+from kvstore.kvd.raft.messages import Message
 from kvstore.kvd.raft.options import Observer
-
-if TYPE_CHECKING:
-    from kvstore.kvd.engine.cluster.replica.interfaces import Clock
-    from kvstore.kvd.raft.messages import Message
 
 log = logging.getLogger(__name__)
 

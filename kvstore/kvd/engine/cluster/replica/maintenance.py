@@ -7,40 +7,37 @@ disk health    ─┴─ reports ──►                       Compactor   ─
 feature level  ─────────────►                     feature level  ─┘
 """
 
-from __future__ import annotations
-
 import logging
+from collections.abc import Callable, Container, Iterable
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import raft
-from kvstore.kvd.engine.cluster.replica.compaction import Compactor
+from kvstore.kvd.engine.cluster.replica.compaction import Compactor, Retention
 from kvstore.kvd.engine.cluster.replica.corruption import (
     ContentHasher,
     CorruptionMonitor,
+    CorruptionReport,
     HashResult,
 )
-from kvstore.kvd.engine.cluster.replica.interfaces import NO_CONTENT, HashedRange
+from kvstore.kvd.engine.cluster.replica.interfaces import (
+    NO_CONTENT,
+    Clock,
+    HashedRange,
+    OtherMembers,
+)
 from kvstore.kvd.engine.cluster.replica.membership import transfer_candidates
+from kvstore.kvd.engine.cluster.replica.replica import Replica
 from kvstore.kvd.engine.results import StorageHealth
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.log_commands import cluster_command
 from kvstore.kvd.mvcc.members import members_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable
-    from collections.abc import Set as AbstractSet
-
-    from kvstore.kvd.engine.cluster.replica.compaction import Retention
-    from kvstore.kvd.engine.cluster.replica.corruption import CorruptionReport
-    from kvstore.kvd.engine.cluster.replica.interfaces import Clock, OtherMembers
-    from kvstore.kvd.engine.cluster.replica.replica import Replica
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-
+from kvstore.kvd.mvcc.state_machine import StateMachine
 
 log = logging.getLogger(__name__)
 

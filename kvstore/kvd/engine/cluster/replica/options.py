@@ -1,20 +1,14 @@
 """The options of a replica, and the features of this release."""
 
-from __future__ import annotations
-
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.kvd._generated import command as commands
+from kvstore.kvd._generated import raft
 from kvstore.kvd.mvcc import log_commands
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.raft.options import RaftOptions
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from kvstore.kvd._generated import raft
-
 
 MAX_LOG_BYTES: Final = 256 << 20
 

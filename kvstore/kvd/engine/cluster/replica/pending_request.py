@@ -1,15 +1,11 @@
 """Requests that wait for a response until their deadline."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from kvstore.kvd.engine.errors import NodeError
+from kvstore.kvd.engine.errors import NodeError
 
 Result = TypeVar("Result")
 RequestT = TypeVar("RequestT", bound="PendingRequest[Any]")

@@ -13,43 +13,36 @@ as the disk, the network, and `cache`, the hot keys in shared memory that local 
 and applies what the core has ready. Work that no caller is waiting for is postponed and batched.
 """
 
-from __future__ import annotations
-
 import logging
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.cluster.replica.applier import Applier
 from kvstore.kvd.engine.cluster.replica.cluster_view import ClusterView
 from kvstore.kvd.engine.cluster.replica.first_election import FirstElection
-from kvstore.kvd.engine.cluster.replica.interfaces import NodeUnavailableError
+from kvstore.kvd.engine.cluster.replica.interfaces import NodeUnavailableError, ReplicaInterfaces
 from kvstore.kvd.engine.cluster.replica.leadership_messages import LeadershipLog, log_membership
 from kvstore.kvd.engine.cluster.replica.membership import LocalMembership
-from kvstore.kvd.engine.cluster.replica.options import THIS_RELEASE
+from kvstore.kvd.engine.cluster.replica.options import THIS_RELEASE, ReplicaOptions, SoftwareRelease
 from kvstore.kvd.engine.cluster.replica.pending_request import NEVER
 from kvstore.kvd.engine.cluster.replica.proposals import ProposalQueue
 from kvstore.kvd.engine.cluster.replica.reads import ReadCoordinator
 from kvstore.kvd.engine.cluster.replica.watch_polls import WatchPolls
 from kvstore.kvd.engine.errors import node_failed_error, stopping_error
+from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.log_commands import UnknownCommandError
 from kvstore.kvd.mvcc.members import members_of
+from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.mvcc.terms import pack_timestamp
 from kvstore.kvd.raft.core import Raft
 from kvstore.kvd.raft.errors import LogConflictError, LogDamagedError, MalformedMessageError
 from kvstore.kvd.raft.members import changed_members, conf_change_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces
-    from kvstore.kvd.engine.cluster.replica.options import ReplicaOptions, SoftwareRelease
-    from kvstore.kvd.mvcc.command_results import RequestError
-    from kvstore.kvd.mvcc.state_machine import StateMachine
-    from kvstore.kvd.raft.messages import Message
-    from kvstore.kvd.raft.options import SavedLog
-    from kvstore.kvd.raft.output import Output, Write
+from kvstore.kvd.raft.messages import Message
+from kvstore.kvd.raft.options import SavedLog
+from kvstore.kvd.raft.output import Output, Write
 
 log = logging.getLogger(__name__)
 

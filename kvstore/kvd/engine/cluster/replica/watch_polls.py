@@ -12,26 +12,20 @@ change takes hardly longer if there are many watches of other keys. All this wor
 slices, so that thousands of polls do not hold up heartbeats and other calls.
 """
 
-from __future__ import annotations
-
 from collections import deque
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import repeat
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from kvstore._generated import kv
+from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.mvcc.keyspace import bounds
+from kvstore.kvd.mvcc.keyspace import Bounds, bounds
 from kvstore.kvd.mvcc.range_index import RangeIndex
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
-
-    from kvstore.kvd.engine.cluster.replica.interfaces import ReplicaInterfaces
-    from kvstore.kvd.mvcc.keyspace import Bounds
-    from kvstore.kvd.mvcc.state_machine import StateMachine
+from kvstore.kvd.mvcc.state_machine import StateMachine
 
 _SLICE_NS: Final = 5_000_000
 """Time for which polls may be woken and read before other work gets a turn."""

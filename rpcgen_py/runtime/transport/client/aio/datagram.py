@@ -1,31 +1,27 @@
 """The asyncio client over UDP. It waits for the replies to what its `DatagramLink` sends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from functools import partial
 from itertools import islice
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import ref
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError
+from rpcgen_py.runtime.programs.program import Procedure
 from rpcgen_py.runtime.transport.client.aio.sharing import LoopBinding, join_dialing, sleep, wake
 from rpcgen_py.runtime.transport.client.datagram_link import RECEIVE_SIZE, DatagramLink, call_again
 from rpcgen_py.runtime.transport.client.dialer import Dialer
+from rpcgen_py.runtime.transport.client.options import ClientSettings
 from rpcgen_py.runtime.transport.connection import (
     AsyncConnection,
     close_unreferenced,
     pack_arguments,
 )
+from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter, clamp_delay
-
-if TYPE_CHECKING:
-    from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.transport.client.options import ClientSettings
-    from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -1,19 +1,19 @@
 """The blocking client over UDP. It waits for the replies to what its `DatagramLink` sends."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from functools import partial
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError
+from rpcgen_py.runtime.programs.program import Procedure
 from rpcgen_py.runtime.protocol.client_core import RESULT_OFFSET, PendingCall
 from rpcgen_py.runtime.transport.client.blocking.sharing import WAKE_TIMEOUT, SharedConnection
 from rpcgen_py.runtime.transport.client.datagram_link import RECEIVE_SIZE, DatagramLink, call_again
 from rpcgen_py.runtime.transport.client.dialer import Dialer
+from rpcgen_py.runtime.transport.client.options import ClientSettings
 from rpcgen_py.runtime.transport.connection import close_unreferenced
 from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 from rpcgen_py.runtime.transport.sockets.system import (
@@ -24,10 +24,6 @@ from rpcgen_py.runtime.transport.sockets.system import (
     set_receive_timeout,
 )
 from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
-
-if TYPE_CHECKING:
-    from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.transport.client.options import ClientSettings
 
 R = TypeVar("R")
 

@@ -8,26 +8,21 @@ RPCSEC_GSS is such a flavor (RFC 2203 §5.3). The inner connection can be any wh
 `WrappedCore`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import AuthError, RpcError
+from rpcgen_py.runtime.programs.program import Procedure
+from rpcgen_py.runtime.protocol.client_core import PendingCall
+from rpcgen_py.runtime.protocol.hooks import ClientHooks, Observation
+from rpcgen_py.runtime.protocol.wrapped_core import CallProcedure
 from rpcgen_py.runtime.transport.client.blocking.sharing import ConnectionLock
+from rpcgen_py.runtime.transport.client.login import Login
 from rpcgen_py.runtime.transport.connection import CallFuture, Connection, forwarded, pack_arguments
 from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.protocol.client_core import PendingCall
-    from rpcgen_py.runtime.protocol.hooks import ClientHooks, Observation
-    from rpcgen_py.runtime.protocol.wrapped_core import CallProcedure
-    from rpcgen_py.runtime.transport.client.login import Login
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -3,26 +3,21 @@
 The other end is `client.aio.callbacks`.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
+from typing import Final, ParamSpec, TypeVar
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectionClosedError, ReplyTimeout
+from rpcgen_py.runtime.programs.program import Procedure
+from rpcgen_py.runtime.protocol.client_core import PendingCall
 from rpcgen_py.runtime.protocol.hooks import ClientHooks
+from rpcgen_py.runtime.protocol.server_core import ServerConnection
 from rpcgen_py.runtime.protocol.wrapped_core import WrappedCore, procedure_for_call
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT, AsyncConnection, pack_arguments
 from rpcgen_py.runtime.transport.server.aio.handlers import MAX_CALLBACKS
 from rpcgen_py.runtime.transport.sockets.waiting import clamp_delay
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rpcgen_py.runtime.programs.program import Procedure
-    from rpcgen_py.runtime.protocol.client_core import PendingCall
-    from rpcgen_py.runtime.protocol.server_core import ServerConnection
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import inspect
-from collections.abc import Callable  # noqa: TC003 (`help` evaluates a struct's annotations)
+from collections.abc import Callable
 from contextvars import copy_context
 from enum import Enum
 from functools import partial

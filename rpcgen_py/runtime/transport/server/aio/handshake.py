@@ -1,22 +1,16 @@
 """The TLS handshake of an asyncio server."""
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
+from rpcgen_py.runtime.programs.context import Peer
 from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls
+from rpcgen_py.runtime.transport.server.limits import HandshakeQueue
 from rpcgen_py.runtime.transport.sockets.aio.streams import Receiver, receive_buffer, transport_peer
 from rpcgen_py.runtime.transport.sockets.aio.tls import TlsStream
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
-
-    from rpcgen_py.runtime.programs.context import Peer
-    from rpcgen_py.runtime.transport.server.limits import HandshakeQueue
-
 
 log = rate_limited_logger(__name__)
 

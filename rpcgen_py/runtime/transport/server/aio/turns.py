@@ -1,14 +1,10 @@
 """The turns that the connections of an asyncio server take, so that none can stall the others."""
 
-from __future__ import annotations
-
+import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from time import monotonic
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
+from typing import Final
 
 TIME_SLICE: Final = 0.002
 """Seconds that one connection may spend running calls before the next one gets its turn."""

@@ -1,20 +1,20 @@
 """The TLS handshake of a threaded server."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
-from rpcgen_py.runtime.tls.session import Admitted, TlsAlertError, peer_with_tls, start_server_tls
+from rpcgen_py.runtime.programs.context import Peer
+from rpcgen_py.runtime.tls.session import (
+    Admitted,
+    TlsAlertError,
+    TlsContexts,
+    peer_with_tls,
+    start_server_tls,
+)
 from rpcgen_py.runtime.transport.sockets.blocking.tls import RECEIVE_SIZE, TlsSocket
 from rpcgen_py.runtime.transport.sockets.system import READABLE, await_events, set_operation_timeout
-
-if TYPE_CHECKING:
-    from rpcgen_py.runtime.programs.context import Peer
-    from rpcgen_py.runtime.tls.session import TlsContexts
 
 log = rate_limited_logger(__name__)
 

@@ -1,26 +1,19 @@
 """Sockets for asyncio: resolving, connecting, and receiving into shared buffers."""
 
-from __future__ import annotations
-
 import asyncio
+import socket
+from collections.abc import Callable
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from rpcgen_py.runtime.programs.context import Peer
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import connect_with
 from rpcgen_py.runtime.transport.sockets.resolver import resolve_with
 from rpcgen_py.runtime.transport.sockets.source import ClientSockets
-from rpcgen_py.runtime.transport.sockets.system import peer_of
+from rpcgen_py.runtime.transport.sockets.system import AddrInfo, peer_of
 from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter
-
-if TYPE_CHECKING:
-    import socket
-    from collections.abc import Callable
-
-    from rpcgen_py.runtime.programs.context import Peer
-    from rpcgen_py.runtime.transport.sockets.system import AddrInfo
-    from rpcgen_py.runtime.wire.address import Address, Transport
-
+from rpcgen_py.runtime.wire.address import Address, Transport
 
 LARGE_BUFFER_SIZE: Final = 1 << 20
 """Size of the buffer for the rest of a large record; see `receive_buffer`."""
