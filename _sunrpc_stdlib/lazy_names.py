@@ -10,11 +10,9 @@ A module lists each name once, in a form that type checkers and editors understa
 `make generate` collects these imports in each package's table `PUBLIC_NAMES`.
 """
 
-from __future__ import annotations
-
 import sys
 
-TYPE_CHECKING = False  # importing `typing` takes 5 ms, too long for `kvctl get`
+TYPE_CHECKING = False  # `kvctl get` imports neither `typing`, which takes 5 ms, nor `__future__`
 if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractContextManager
@@ -22,10 +20,10 @@ if TYPE_CHECKING:
 
 
 def export_lazily(
-    namespace: dict[str, Any],
+    namespace: "dict[str, Any]",
     table: dict[str, dict[str, str]],
-    hint: Callable[[str], str] = lambda _: "",
-    guard: Callable[[str], AbstractContextManager[None]] | None = None,
+    hint: "Callable[[str], str]" = lambda _: "",
+    guard: "Callable[[str], AbstractContextManager[None]] | None" = None,
 ) -> None:
     """Add `__all__`, `__getattr__` and `__dir__` for a module's public names to its globals.
 

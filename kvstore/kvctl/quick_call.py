@@ -6,8 +6,6 @@ as its own first attempts. It alone decides how long to wait, whether to retry, 
 `_socket` and `_thread` are used because `socket` and `threading` are slow to import too.
 """
 
-from __future__ import annotations
-
 import _socket
 import atexit
 import os
