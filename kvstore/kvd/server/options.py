@@ -2,6 +2,7 @@
 
 import math
 import os
+import re
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -585,7 +586,7 @@ def _etcd_endpoint(engine: str, text: str) -> str:
     if "://" in text:
         hint = "; for TLS, use --etcd-login" if text.startswith("https:") else ""
         raise ValueError(f"--engine={engine}: leave out {text.partition('://')[0]}://{hint}")
-    has_port = ":" in text and not text.endswith("]")
+    has_port = re.search(r"(^|:)\d+$", text)  # `parse_address` refuses a port without a host
     try:
         address = parse_address(text if has_port else f"{text}:{_ETCD_PORT}")
     except ValueError as error:

@@ -424,6 +424,8 @@ def test_full_etcd_has_alarm(etcd_cluster: StartEtcd) -> None:
         ("--engine=etcd://", "use etcd://HOST:PORT"),
         ("--engine=etcd://me:secret@a", 'kvd: --engine cannot contain "@"; give'),
         ("--engine=http://a", "use etcd://HOST:PORT"),
+        ("--engine=etcd://a,2380", "a port is missing"),
+        ("--engine=etcd://fe80::abcd", "an IPv6 address needs brackets"),
         ("--engine=etcd://a,:1", "is not HOST:PORT"),
         ("--engine=etcd://http://a:1", "leave out http://"),
         ("--engine=etcd://a,https://b:1", "leave out https://; for TLS, use --etcd-login"),
