@@ -1,4 +1,4 @@
-"""What a command does first: it settles its signals and streams, and leaves process 1.
+"""The set-up that all commands share: Ctrl-C, closed streams, and the duties of process 1.
 
 An entry point calls `prepare_process` before it imports the rest of its program. This module itself
 imports almost nothing, because `kvctl get` loads it too.
