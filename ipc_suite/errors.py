@@ -1,8 +1,12 @@
 """The exceptions of ipc_suite."""
 
-from collections.abc import Iterator
+from __future__ import annotations
+
 from contextlib import contextmanager
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 _REQUIREMENTS: Final = {
     "atomicshm": "'atomicshm>=0.1,<0.2'",

@@ -7,9 +7,10 @@ addopts = -p kvstore.pytest_plugin
 from __future__ import annotations
 
 import gc
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pytest
 
@@ -21,9 +22,6 @@ from kvstore.client.connect import parse_store_arguments
 from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.errors import LeaseNotFoundError
 from kvstore.testing import start_node
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _ADDRESS: Final = pytest.StashKey[str]()
 

@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import os
 import select
+from collections.abc import Iterator
 from select import PIPE_BUF
 from stat import S_ISFIFO
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from ipc_suite.base.named_object import NamedObject
 from ipc_suite.channels.interface import Inbox, read_into
 from ipc_suite.channels.one_way import (
     SOURCE_SIZE,
@@ -27,11 +29,6 @@ from ipc_suite.channels.one_way import (
     checked_path,
     endpoint_path,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from ipc_suite.base.named_object import NamedObject
 
 _header: Final = Struct("<4sII")
 _MAGIC: Final = b"IPC\1"

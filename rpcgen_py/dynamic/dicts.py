@@ -3,6 +3,8 @@
 Generated modules describe their types, so this needs no `.x` file.
 """
 
+from __future__ import annotations
+
 from functools import cache
 from importlib import import_module
 from types import UnionType
