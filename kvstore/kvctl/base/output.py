@@ -1,17 +1,23 @@
 """Output of kvctl: plain text, JSON, tables, prompts, and messages about long waits."""
 
-import argparse
+from __future__ import annotations
+
 import sys
-from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from _sunrpc_stdlib.cmdline import cell, progress, table
 from kvstore.errors import InvalidRequestError
-from kvstore.item import Item, as_json
+from kvstore.item import as_json
 from kvstore.kvctl import escape
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from kvstore.item import Item
 
 is_escaping = False
 """True if standard output is a terminal, and `--raw` is not given. Set before each command."""
