@@ -4,8 +4,6 @@ A task can be cancelled again while it cleans up. anyio, on which FastAPI runs, 
 `await` of a cancelled scope. So each cleanup that needs an `await` goes through `run_cleanup`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The directory for a user's data, and the durability of the names in a directory."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

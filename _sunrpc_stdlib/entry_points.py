@@ -16,7 +16,7 @@ else:  # `signal` only adds enums, which are slow to import
 
 
 def prepare_process(
-    *, may_ignore_ctrl_c: bool = False, after_fork: "Callable[[], None]" = lambda: None
+    *, may_ignore_ctrl_c: bool = False, after_fork: Callable[[], None] = lambda: None
 ) -> None:
     """Let Ctrl-C kill the process, instead of printing a traceback, and leave process 1.
 
@@ -28,7 +28,7 @@ def prepare_process(
     leave_process_1(after_fork)
 
 
-def leave_process_1(after_fork: "Callable[[], None]" = lambda: None) -> None:
+def leave_process_1(after_fork: Callable[[], None] = lambda: None) -> None:
     """If this is process 1, continue in a child. Call it first, before you start any thread.
 
     The kernel sends a container's first process only the signals that it has a handler for, and

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 
 def export_lazily(
-    namespace: "dict[str, Any]",
+    namespace: dict[str, Any],
     table: dict[str, dict[str, str]],
-    hint: "Callable[[str], str]" = lambda _: "",
-    guard: "Callable[[str], AbstractContextManager[None]] | None" = None,
+    hint: Callable[[str], str] = lambda _: "",
+    guard: Callable[[str], AbstractContextManager[None]] | None = None,
 ) -> None:
     """Add `__all__`, `__getattr__` and `__dir__` for a module's public names to its globals.
 

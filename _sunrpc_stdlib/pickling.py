@@ -1,7 +1,5 @@
 """A base class for exceptions that process pools can send."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

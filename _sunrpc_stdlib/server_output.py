@@ -3,8 +3,6 @@
 They often go to a log file, whose disk may be full, or to a pipe whose reader has exited.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

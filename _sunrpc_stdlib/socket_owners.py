@@ -5,18 +5,16 @@ describes any socket in the network namespace if you know its two ends: see sock
 systems don't, and neither do some sandboxes and emulators.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct
 import sys
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
-End: TypeAlias = tuple[str, int]
+type End = tuple[str, int]
 """An IP address and a port."""
 
-_Protocol: TypeAlias = Literal["tcp", "udp"]
+type _Protocol = Literal["tcp", "udp"]
 
 NO_OWNER: Final = -1
 """The owner of a local socket that the kernel names nobody for, usually because it is closed."""

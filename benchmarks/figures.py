@@ -14,8 +14,6 @@ To keep these comments out of a page, put the text into a file of its own. The l
 `<!-- begin PATH -->` and `<!-- end -->` are replaced by that file, with figures but no comments.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

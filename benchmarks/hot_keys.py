@@ -12,8 +12,6 @@ tenth as many as the cache has slots. "of all" is the result if they hold all ca
 A scan gets each of a million new keys once. A shift gives each key the popularity of another one.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import statistics

@@ -4,24 +4,19 @@ The machine's speed changes over time, but hardly within a round. So ratios are 
 round, and the result is the round with the median ratio.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 ROUNDS = 5
 SECONDS = 0.05
 
 Clock = Callable[[], float]
 
-Round = TypeVar("Round")
 
-
-def median_round(rounds: Iterable[Round], ratio: Callable[[Round], float]) -> Round:
+def median_round[Round](rounds: Iterable[Round], ratio: Callable[[Round], float]) -> Round:
     """Return the round with the median ratio. Publish its figures, so that they divide."""
     ordered = sorted(rounds, key=ratio)
     return ordered[len(ordered) // 2]

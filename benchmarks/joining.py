@@ -6,8 +6,6 @@ Meanwhile, a client puts values at a steady rate. Each round does this with kvd,
 while the other system is idle. At the end, it removes the new member.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import threading

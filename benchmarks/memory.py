@@ -1,7 +1,5 @@
 """Memory of a server: with 1,000 idle connections, and after a million calls."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

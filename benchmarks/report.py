@@ -1,7 +1,5 @@
 """The results of the benchmarks, as tables and as JSON under benchmarks/results."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """The CPU time that watchers cost a node: for each event, and for puts of other keys."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import tempfile

@@ -3,8 +3,6 @@
 Otherwise Ctrl-C during an import would print a traceback.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from typing import NoReturn

@@ -3,8 +3,6 @@
 The generated decoders return `Item` for the struct `kv_item` of kv.x, which has the same fields.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec import Struct

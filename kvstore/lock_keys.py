@@ -4,11 +4,9 @@ The prefix is reserved, so that no ordinary key is mistaken for a holder. Names 
 separator `~`, so the locks `app` and `app/x` are independent.
 """
 
-from __future__ import annotations
+from typing import Final
 
-from typing import Final, TypeAlias
-
-Span: TypeAlias = "tuple[bytes, bytes | None]"
+type Span = tuple[bytes, bytes | None]
 """The first key, and the first key after the span; None for a span without an end."""
 
 PREFIX: Final = b"__lock/"

@@ -4,8 +4,6 @@
 addopts = -p kvstore.pytest_plugin
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress

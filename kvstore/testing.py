@@ -13,8 +13,6 @@ When the tests end, even if they are killed, the middle process gets EOF on its 
 It then stops the node and deletes the directory.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """All exceptions of clients, servers and codecs. docs/rpc/services.md has the common ones."""
 
-from __future__ import annotations
-
 import typing
 
 from rpcgen_py.runtime.errors import (

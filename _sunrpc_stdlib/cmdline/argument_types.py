@@ -148,7 +148,7 @@ def resolve_output(file: Path) -> Path | None:
     """
     try:
         status = file.lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return file
     if stat.S_ISREG(status.st_mode):
         return file  # not resolved, so that a link that appears later is replaced, not followed

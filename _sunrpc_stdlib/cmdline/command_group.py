@@ -14,7 +14,7 @@ import sys
 from contextlib import suppress
 from io import TextIOWrapper
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from _sunrpc_stdlib.entry_points import replace_closed_streams
 from _sunrpc_stdlib.requirements import system_name
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from _sunrpc_stdlib.cmdline.argument_parser import OneLineErrorParser
 
-_Parser = TypeVar("_Parser", bound="OneLineErrorParser")
 
 EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 128 + 2
@@ -127,7 +126,9 @@ class CommandGroup(NamedTuple):
             command.formatter_class = RawDescriptionHelpFormatter
         return parser
 
-    def add_subcommands(self, parser: _Parser, words: Sequence[str] | None) -> list[_Parser]:
+    def add_subcommands[Parser: OneLineErrorParser](
+        self, parser: Parser, words: Sequence[str] | None
+    ) -> list[Parser]:
         """Add the subcommands to a parser, and return the parsers of those that were configured.
 
         Only those that the command line `words` may run are imported, because importing all of

@@ -5,8 +5,6 @@ it, and yet it selects another namespace or directory. Such a value is refused w
 that a variable does no harm if an option overrides it, or if the command does not need it.
 """
 
-from __future__ import annotations
-
 import os
 from argparse import ArgumentTypeError
 from typing import Self

@@ -3,9 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 from types import CoroutineType, FunctionType, MethodType
-from typing import Final, TypeVar
-
-R = TypeVar("R")
+from typing import Final
 
 _NOT_AWAITED: Final = "nothing would await a coroutine here; pass a plain function"
 
@@ -24,7 +22,7 @@ def _is_async_def(function: object) -> bool:
     return type(function) in (FunctionType, MethodType) and iscoroutinefunction(function)
 
 
-def checked_callback(
+def checked_callback[R](
     name: str, function: Callable[..., R], *, is_awaited: bool = False
 ) -> Callable[..., R]:
     """Return the function to call in place of a callback, which is the argument `name`.
@@ -41,7 +39,7 @@ def checked_callback(
     return lambda *arguments: plain_result(name, function(*arguments))
 
 
-def plain_result(name: str, result: R) -> R:
+def plain_result[R](name: str, result: R) -> R:
     """Return the result of the callback `name`. Raises TypeError if it is a coroutine."""
     if isinstance(result, CoroutineType):
         result.close()  # or Python would also warn that it was never awaited

@@ -3,8 +3,6 @@
 None cannot mean that, because a function also returns None if one of its branches lacks `return`.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Without them, Python would take the text "false" for true, a `str` for a list of
 `mode=666` for the permissions 0o1232.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import Any

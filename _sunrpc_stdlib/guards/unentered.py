@@ -1,7 +1,5 @@
 """Objects that do nothing until you enter their `with` block."""
 
-from __future__ import annotations
-
 from warnings import warn
 from weakref import finalize
 

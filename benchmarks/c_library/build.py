@@ -1,7 +1,5 @@
 """Builds of a C program with the library, and with hiredis."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -3,8 +3,6 @@
 The library keeps a copy of the last hot value only, so with several keys it copies and checks each.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import tempfile

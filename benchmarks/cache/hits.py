@@ -8,8 +8,6 @@ the node would cache a key that is read twice.
 redis, memcached and their Python clients take part if they are installed.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import shutil

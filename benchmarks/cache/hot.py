@@ -1,7 +1,5 @@
 """The keys of the benchmarks, and a way to make a node publish them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

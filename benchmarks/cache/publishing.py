@@ -6,8 +6,6 @@ process competes with the node for the CPU, which lowers the rate of puts, but i
 of the node's CPU time.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Hits per second of one reader process, of two, and of two while another process writes."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads of hot keys in shared memory by one process and by two, and their cost for the node."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

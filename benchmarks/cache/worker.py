@@ -1,7 +1,5 @@
 """Processes that read or change hot keys for a given time."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 KIND is `threads`, `asyncio` or `grpcio`. grpcio gets bare bytes, which spares it protobuf's copies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

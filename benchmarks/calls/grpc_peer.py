@@ -4,8 +4,6 @@ The messages are protobuf's, and the handlers do the same as ours. `call-aio POR
 calls from N concurrent tasks. Both clients print the seconds that the calls took.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -3,8 +3,6 @@
 `call-aio` makes the calls from N concurrent tasks. Both print the seconds that the calls took.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -5,8 +5,6 @@ transport and its port or path, and then "ready". The threaded server also accep
 KRB5_KTNAME names its keytab.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -3,8 +3,6 @@
 Builds the C peers: stock rpcgen's calculator and echo servers, and their load generators.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

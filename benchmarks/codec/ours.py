@@ -1,7 +1,5 @@
 """The six messages of `samples` in the module that rpcgen-py generates from messages.x."""
 
-from __future__ import annotations
-
 import importlib.util
 import tempfile
 from collections.abc import Callable

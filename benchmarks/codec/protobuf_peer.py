@@ -4,8 +4,6 @@ The schemas are created at run time. The list of nodes is a repeated field, whic
 protobuf, and fastest in upb.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Speed of our XDR codec for the six messages of `samples`, relative to xdrlib3 and protobuf."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable

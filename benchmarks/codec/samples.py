@@ -1,7 +1,5 @@
 """The six messages as plain data, which each codec builds, encodes, decodes and reads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 Plain = Any

@@ -1,7 +1,5 @@
 """The six messages of `samples` in xdrlib3, with one `pack_...` call for each value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

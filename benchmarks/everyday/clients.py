@@ -4,8 +4,6 @@ A client has a method for each operation that it supports, which takes a `Job`. 
 worker.c and worker.go have the same operations, and read their jobs from standard input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import subprocess

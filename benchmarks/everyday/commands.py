@@ -1,7 +1,5 @@
 """The uses of `kvctl`, beside `etcdctl` and `etcdutl`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Stopping and restarting three nodes, beside three of etcd. These are waits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """A use, and the comparison of its cost with that of its peer."""
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Callable, Sequence

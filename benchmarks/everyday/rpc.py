@@ -1,7 +1,5 @@
 """The uses of `rpcgen-py` and of generated code, beside `rpcgen`, `rpcinfo` and protobuf."""
 
-from __future__ import annotations
-
 import json
 import runpy
 import shutil

@@ -3,8 +3,6 @@
 Each run draws new inputs, unless the variable `SEED` names those of an earlier one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

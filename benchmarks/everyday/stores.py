@@ -1,7 +1,5 @@
 """The stores that are compared, and the keys that they hold."""
 
-from __future__ import annotations
-
 import json
 import string
 import time

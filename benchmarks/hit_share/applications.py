@@ -1,7 +1,5 @@
 """A writer of one key, and its readers in Python and C. The test of three hosts uses them too."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

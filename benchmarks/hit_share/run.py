@@ -4,8 +4,6 @@ All nodes run on this host, so that the benchmark needs no root. A reader gets o
 one node, and therefore uses that node's cache.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Generator, Sequence
@@ -70,7 +68,7 @@ def run(*, quick: bool) -> Section:
     return Section("Hot keys next to each node", rows, figures, find_versions("etcd"), NOTE)
 
 
-def _run_nodes(directory: Path) -> Generator[tuple[str, str], None, None]:
+def _run_nodes(directory: Path) -> Generator[tuple[str, str]]:
     """Yield the role and address of each node, while its cluster and the writer are running."""
     with Cluster(directory / "cluster") as cluster, writing(cluster.leader.address):
         yield "leader", cluster.leader.address

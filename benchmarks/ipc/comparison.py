@@ -3,8 +3,6 @@
 A peer is another library with an object for the same purpose.
 """
 
-from __future__ import annotations
-
 import importlib.util
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

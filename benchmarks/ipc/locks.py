@@ -4,8 +4,6 @@ Processes that wait for each other sleep, and they sleep longer if other program
 So the result is the CPU time of all processes, not the wall time.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections.abc import Callable

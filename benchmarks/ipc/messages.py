@@ -5,8 +5,6 @@ waits for it. For round trips, it is wall time, since a ring polls while it wait
 not.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Comparisons of the objects of ipc_suite with their peers."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -6,8 +6,6 @@ It prints the number of responses, and the median latency in microseconds. Its H
 pyqwest, the fastest public one, with only the code that gRPC needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import sys

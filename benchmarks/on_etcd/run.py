@@ -8,8 +8,6 @@ Puts to kvd are in a session, as by default, which all connections share. The la
 CPU time of all servers for such a put with that of a built-in cluster of three nodes.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Calls per second with and without Kerberos, with client and server on one core."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -4,8 +4,6 @@
 seconds that the calls took.
 """
 
-from __future__ import annotations
-
 import ssl
 import sys
 import threading

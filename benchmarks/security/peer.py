@@ -4,8 +4,6 @@ CERT and CA are "-" for plain calls. `call-together` makes 32 calls at a time. B
 the seconds that the calls took.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Calls per second with and without TLS, with client and server on one core."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

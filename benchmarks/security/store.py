@@ -1,7 +1,5 @@
 """Puts to a cluster that encrypts all connections, compared with one that encrypts none."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

@@ -7,8 +7,6 @@ can be faster. The program prints its port on loopback. The reply is the content
 with the call's xid, as in the C program `null_server`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """A cluster of three etcd nodes on loopback, which use the same disk as kvd."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

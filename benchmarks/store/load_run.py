@@ -1,7 +1,5 @@
 """Runs of the load generators, with their rates and latencies."""
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import tempfile

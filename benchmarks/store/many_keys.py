@@ -4,8 +4,6 @@ There is only one node, so that replication does not matter. A second node witho
 the same load in turn, for comparison. The Python client in this process reads ranges.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

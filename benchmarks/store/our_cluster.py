@@ -1,7 +1,5 @@
 """Nodes of kvd on loopback, as `kvctl cluster` starts them, and their CPU time for each call."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

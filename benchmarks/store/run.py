@@ -9,8 +9,6 @@ later. strace(1) delays only this system call (`--seccomp-bpf`), and only the th
 Other threads continue, as with a real disk.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

@@ -4,8 +4,6 @@ Both clusters are restarted after they are filled. Then all keys are new to Pyth
 collector, which is the worst case for kvd. Only one cluster runs at a time.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import tempfile

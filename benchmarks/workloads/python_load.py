@@ -7,8 +7,6 @@ The first form prints the calls per second, and the second one the milliseconds 
 go/main.go has the same workloads, and puts the keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

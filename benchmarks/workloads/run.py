@@ -5,8 +5,6 @@ etcd's own client calls both. `python_load.py` and `go/main.go` are the client p
 the arguments ADDRESS WORKLOAD CALLERS SECONDS and print a rate, or fail with a reason.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

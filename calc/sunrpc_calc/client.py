@@ -29,7 +29,7 @@ def calculate(host: str, operation: str, a: int, b: int, **options: Any) -> int:
                 "divide": client.DIVIDE,
             }
             answer = procedures[operation](arguments)
-    except (NotSentError, ProgramMismatchError):
+    except NotSentError, ProgramMismatchError:
         # The call was not executed, so try version 1. That also helps if version 2 is unreachable,
         # because a server that has crashed leaves its entry in rpcbind.
         if operation not in {"add", "subtract", "multiply"}:  # all that version 1 has

@@ -4,8 +4,6 @@ The kernel keeps no state for a sleeper, so a killed one does not block others. 
 such a word, too: it holds the id of its holder's thread, and the kernel marks it if that one dies.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

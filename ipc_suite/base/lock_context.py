@@ -1,30 +1,27 @@
 """Locks that are held during a `with` block, such as `lock.write_lock()`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial, wraps
 from threading import get_ident
 from types import FrameType
-from typing import TYPE_CHECKING, Generic, NoReturn, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, NoReturn, TypeVar
 
 from _sunrpc_stdlib.guards.unentered import Unentered
 
-_T = TypeVar("_T")
-_P = ParamSpec("_P")
+T = TypeVar("T")
 
 
-class LockContext(Unentered, Generic[_T]):
+class LockContext[T](Unentered):
     """A lock that each `with` block acquires anew. Several threads can use it at once."""
 
-    def __init__(self, create_context: Callable[[], AbstractContextManager[_T]]) -> None:
+    def __init__(self, create_context: Callable[[], AbstractContextManager[T]]) -> None:
         self._create_context = create_context
-        self._contexts: dict[int, list[AbstractContextManager[_T]]] = {}
+        self._contexts: dict[int, list[AbstractContextManager[T]]] = {}
         super().__init__("a lock", "write `with` before the call, as in `with lock.write_lock():`")
 
-    def __enter__(self) -> _T:
+    def __enter__(self) -> T:
         self._mark_used()
         contexts = self._contexts.setdefault(get_ident(), [])
         contexts.append(self._create_context())
@@ -59,7 +56,7 @@ class AsyncBlocks:
         self._blocks: dict[ExitStack, tuple[FrameType, object]] = {}
         """The exit callbacks of each block, with the function and the task that entered it."""
 
-    async def enter(self, frame: FrameType, acquire: Callable[[ExitStack], Awaitable[_T]]) -> _T:
+    async def enter[T](self, frame: FrameType, acquire: Callable[[ExitStack], Awaitable[T]]) -> T:
         """Open a block for the caller of `__aenter__`, which runs in `frame`.
 
         `acquire` gets an `ExitStack`, and pushes the lock's release onto it.
@@ -101,19 +98,19 @@ def _current_task() -> object:
     return None
 
 
-class FairLockContext(LockContext[_T]):
+class FairLockContext(LockContext[T]):
     """A lock that each `with` or `async with` block acquires anew."""
 
     def __init__(
         self,
-        create_context: Callable[[], AbstractContextManager[_T]],
-        acquire: Callable[[ExitStack], Awaitable[_T]],
+        create_context: Callable[[], AbstractContextManager[T]],
+        acquire: Callable[[ExitStack], Awaitable[T]],
     ) -> None:
         super().__init__(create_context)
         self._acquire = acquire
         self._blocks = AsyncBlocks()
 
-    async def __aenter__(self) -> _T:
+    async def __aenter__(self) -> T:
         self._mark_used()
         return await self._blocks.enter(calling_frame(), self._acquire)
 
@@ -121,12 +118,12 @@ class FairLockContext(LockContext[_T]):
         self._blocks.exit(calling_frame(), *error)
 
 
-def lock_context(function: Callable[_P, Iterator[_T]]) -> Callable[_P, LockContext[_T]]:
+def lock_context[**P, T](function: Callable[P, Iterator[T]]) -> Callable[P, LockContext[T]]:
     """Wrap a generator like `contextlib.contextmanager`, but produce a `LockContext`."""
     create_context = contextmanager(function)
 
     @wraps(function)
-    def create_lock(*arguments: _P.args, **options: _P.kwargs) -> LockContext[_T]:
+    def create_lock(*arguments: P.args, **options: P.kwargs) -> LockContext[T]:
         return LockContext(partial(create_context, *arguments, **options))
 
     return create_lock

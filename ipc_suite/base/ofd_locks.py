@@ -22,12 +22,11 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakSet
 
 from _sunrpc_stdlib.forks import notice_fork, on_fork
 
-_Opened = TypeVar("_Opened")
 _OPEN_BYTE: Final = 0
 _USE_BYTE: Final = 1
 
@@ -117,7 +116,7 @@ def open_file(path: Path, mode: int, *, create: bool = True) -> int:
             return descriptor
 
 
-def open_existing(constructor: Callable[[Path], _Opened], path: Path) -> _Opened:
+def open_existing[Opened](constructor: Callable[[Path], Opened], path: Path) -> Opened:
     """Open an unpickled object by its path. If the file is gone, do not create a new one."""
     return constructor(path.resolve(strict=True))
 

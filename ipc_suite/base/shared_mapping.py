@@ -1,7 +1,5 @@
 """The base class of mappings that other processes change while you read them."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import Any

@@ -1,7 +1,5 @@
 """Conversion of text to bytes. Objects store text as UTF-8, and return it as bytes."""
 
-from __future__ import annotations
-
 
 def as_bytes(data: str | bytes) -> bytes:
     """Return `data` as bytes. A `str` is encoded as UTF-8 with `surrogateescape`."""

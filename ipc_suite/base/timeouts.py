@@ -1,7 +1,5 @@
 """The meaning of a timeout, which is the same for all locks."""
 
-from __future__ import annotations
-
 from math import isnan
 from threading import TIMEOUT_MAX
 

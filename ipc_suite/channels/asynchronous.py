@@ -41,7 +41,7 @@ class _Receiver(Protocol[T_co]):
     def fileno(self) -> int: ...
 
 
-async def receive_async(end: _Receiver[T_co], timeout: float | None = None) -> T_co:  # noqa: ASYNC109 (as in `receive`)
+async def receive_async[T_co](end: _Receiver[T_co], timeout: float | None = None) -> T_co:  # noqa: ASYNC109 (as in `receive`)
     """Call `end.receive` without blocking the loop. Cancelling this loses no message."""
     deadline = None if timeout is None else monotonic() + timeout
     while True:

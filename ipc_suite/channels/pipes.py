@@ -9,8 +9,6 @@ size, so that concurrent senders cannot corrupt each other's parts. A part begin
     12   source of the message (see `one_way`)
 """
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 another. `measure_stream` also checks that all arrive in order.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -4,8 +4,6 @@ Threads wait in a `WaitQueue`: first come, first served. Each lock decides how m
 front of the queue are admitted. These hold the lock, and stay in the queue until they release it.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

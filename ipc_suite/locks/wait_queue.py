@@ -12,8 +12,6 @@ A thread takes or frees a slot with a single instruction, which writes the ticke
 stays consistent no matter when a process dies.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress

@@ -5,8 +5,6 @@ to one of several lanes, chosen at random. Two readers in the same lane may over
 numbers, so the sums are approximate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

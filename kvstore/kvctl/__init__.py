@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 DEFAULT_SERVER = "localhost:9001"
 """The node that commands call without `--server` or `KVCTL_SERVER`."""
 
-sent_calls: "dict[str, tuple[socket, bytes, float, bytearray]]" = {}
+sent_calls: dict[str, tuple[socket, bytes, float, bytearray]] = {}
 """The calls that `quick_call` has sent to the first node and left to the client, by procedure name.
 
 Each has the socket, the record, the time when it was sent, and what has arrived of its reply.

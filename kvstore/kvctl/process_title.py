@@ -1,7 +1,5 @@
 """Removal of passwords from the command line that `ps` shows to all users of the host."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys
@@ -27,7 +25,7 @@ def hide_passwords() -> None:
         with Path("/proc/self/mem").open("r+b", buffering=0) as memory:
             memory.seek(int(fields[_ARG_START]))
             memory.write(hidden)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         print_message(
             "warning: other users can see the password with ps; set KVCTL_PASSWORD instead"
         )

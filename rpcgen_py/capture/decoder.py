@@ -1,10 +1,8 @@
 """Decoding of recorded messages into calls and replies, using the definitions in `.x` files."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeAlias, cast
+from typing import Any, Final, NamedTuple, cast
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.dynamic.json_values import to_json
@@ -65,7 +63,7 @@ class DecodingProblem(NamedTuple):
     text: str
 
 
-Event: TypeAlias = RecordedMessage | DecodingProblem
+type Event = RecordedMessage | DecodingProblem
 
 
 class Names(NamedTuple):
@@ -242,7 +240,7 @@ class DecodedReply(NamedTuple):
         return max(self.recorded.time - self.call.recorded.time, 0.0)
 
 
-Message: TypeAlias = DecodedCall | DecodedReply
+type Message = DecodedCall | DecodedReply
 
 
 class MessageDecoder:

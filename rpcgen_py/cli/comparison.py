@@ -1,7 +1,5 @@
 """The differences on the wire between two versions of an interface, for `rpcgen-py diff`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -3,12 +3,10 @@
 Generated modules describe their types, so this needs no `.x` file.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from importlib import import_module
 from types import UnionType
-from typing import Any, Protocol, Self, TypeVar, get_args, overload
+from typing import Any, Protocol, Self, get_args, overload
 
 from rpcgen_py import xdr_types as xdr
 from rpcgen_py.dynamic.json_values import from_json, to_json
@@ -28,9 +26,6 @@ class GeneratedValue(Protocol):
         """Decode a value from XDR data."""
 
 
-T = TypeVar("T", bound=GeneratedValue)
-
-
 def to_dict(value: GeneratedValue) -> dict[str, Any]:
     """Convert an instance of a generated class to a JSON-serializable `dict`.
 
@@ -43,7 +38,7 @@ def to_dict(value: GeneratedValue) -> dict[str, Any]:
 
 
 @overload
-def from_dict(kind: type[T], form: dict[str, Any]) -> T: ...
+def from_dict[T: GeneratedValue](kind: type[T], form: dict[str, Any]) -> T: ...
 @overload
 def from_dict(kind: UnionType, form: dict[str, Any]) -> Any: ...
 

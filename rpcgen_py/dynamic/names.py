@@ -3,11 +3,11 @@
 import difflib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from rpcgen_py.compiler import ir
 
-Part: TypeAlias = ir.Program | ir.Version | ir.Procedure
+type Part = ir.Program | ir.Version | ir.Procedure
 
 _TYPES: Final = (ir.Enum, ir.Struct, ir.Union, ir.Typedef, ir.External)
 

@@ -4,12 +4,10 @@ In these tables, a type is the XDR name of a scalar type ("unsigned int"), the n
 tables, or a list that begins with the kind of the type: `["array", "int", 10]`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from importlib.resources import files
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.ir import named_types, types_in
@@ -221,7 +219,7 @@ def _optional_limit(max_length: int | None) -> list[int]:
     return [] if max_length is None else [max_length]
 
 
-Data: TypeAlias = "str | int | Sequence[Data] | Mapping[Any, Data]"
+type Data = str | int | Sequence[Data] | Mapping[Any, Data]
 """A value that can be written as a Lua table. The keys of mappings are text or integers."""
 
 WIDTH: Final = 100

@@ -1,7 +1,5 @@
 """Cleanup in tasks that are cancelled, by asyncio once or by anyio at every `await`."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """The guards that tests/architecture/test_guards.py finds must not hinder correct programs."""
 
-from __future__ import annotations
-
 import copy
 import os
 import pickle

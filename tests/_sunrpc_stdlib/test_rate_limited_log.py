@@ -1,7 +1,5 @@
 """Log rate limiting, which suppresses floods of similar messages."""
 
-from __future__ import annotations
-
 import logging
 import re
 

@@ -1,7 +1,5 @@
 """Tables: aligned columns, and a size that is proportional to the data."""
 
-from __future__ import annotations
-
 import pytest
 
 from _sunrpc_stdlib.cmdline import table

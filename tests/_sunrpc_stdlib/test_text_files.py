@@ -1,7 +1,5 @@
 """Decoding of users' text, which all readers share."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

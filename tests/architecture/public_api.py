@@ -1,7 +1,5 @@
 """The classes and functions of the public API, found by introspection, and examples of each."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Signals to a command that is still importing. Ctrl-C must not print a traceback."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The plugin that fails a test for a logged traceback."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The lock file of `make lowest`, which must follow the lower bounds in pyproject.toml."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -4,8 +4,6 @@ This is the counterpart of test_guards.py, over the same introspected API. Froze
 and any other exception is listed with its reason.
 """
 
-from __future__ import annotations
-
 import inspect
 import weakref
 from collections.abc import Sized

@@ -1,7 +1,5 @@
 """The `--version` option of each installed command."""
 
-from __future__ import annotations
-
 import subprocess
 import tomllib
 from importlib.metadata import version

@@ -1,7 +1,5 @@
 """Code that tests share must be in a helper module, because only pytest may import a test file."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

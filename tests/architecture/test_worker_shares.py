@@ -1,7 +1,5 @@
 """`make test` gives each worker a share of the files. No test may get lost, or run twice."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A stopped benchmark leaves no server behind."""
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 import signal

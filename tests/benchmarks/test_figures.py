@@ -1,7 +1,5 @@
 """The figures in Markdown pages, which come from benchmarks/results."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

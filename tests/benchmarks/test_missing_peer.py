@@ -1,7 +1,5 @@
 """Benchmark rows for competing libraries that are not installed. They have no ratio."""
 
-from __future__ import annotations
-
 from benchmarks.interleave import Timing
 from benchmarks.ipc.comparison import CPU, compare
 

@@ -1,7 +1,5 @@
 """The saved results, and runs in which a section fails."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Workloads whose client program fails."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

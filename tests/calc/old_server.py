@@ -3,8 +3,6 @@
 Run it as `python -m tests.calc.old_server VERSION [ADDRESS...]`.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 

@@ -1,7 +1,5 @@
 """Copies of the calculator under another name, without the files that its README calls optional."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The calculator with AUTH_DH, Kerberos and TLS, as a user runs it."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

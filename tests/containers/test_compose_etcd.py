@@ -1,7 +1,5 @@
 """The commands of deploy/compose.etcd.yaml, run on this host with other names and ports."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 If etcd's image cannot be pulled, the tests build one from the host's etcd binaries.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

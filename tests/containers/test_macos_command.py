@@ -1,7 +1,5 @@
 """The command that `make demo` prints on macOS, run on Linux."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

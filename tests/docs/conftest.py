@@ -1,7 +1,5 @@
 """Fixtures for the tests of the documentation."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

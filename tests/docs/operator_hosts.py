@@ -5,8 +5,6 @@ from a wheel of this source. `systemctl` is a stand-in, and `scp` copies between
 directories.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import site

@@ -1,7 +1,5 @@
 """Pages of the documentation, and shells that run their commands unchanged."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The examples of the README, run as a reader would: files are saved, and commands typed."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

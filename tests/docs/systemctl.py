@@ -4,8 +4,6 @@ It runs the command of a node's unit as the unit's user, with its environment an
 and waits until the node reports that it is ready.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The commands and programs of docs/store/c-clients.md, with the library installed as it says."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

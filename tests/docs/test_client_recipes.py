@@ -3,8 +3,6 @@
 A killed process's lease is revoked, so that no test has to wait until it expires.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

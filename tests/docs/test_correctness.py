@@ -1,7 +1,5 @@
 """docs/store/correctness.md, and `tests.prove` run with substitute attacks."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The examples and parameters in the docstrings of the names that users meet first."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

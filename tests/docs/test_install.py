@@ -1,7 +1,5 @@
 """The installation page's commands for macOS, and for shipping your own program."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

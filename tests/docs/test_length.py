@@ -1,7 +1,5 @@
 """The length of the manual in docs/, as `wc` counts it."""
 
-from __future__ import annotations
-
 from tests.docs.pages import PROJECT
 
 MAX_PAGE_LINES = 400

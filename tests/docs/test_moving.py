@@ -1,7 +1,5 @@
 """The section "Migration" of etcd.md, followed in both directions with a policy and a lock."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

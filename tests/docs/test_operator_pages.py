@@ -1,7 +1,5 @@
 """The operators' pages, whose commands run unchanged on three hosts."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

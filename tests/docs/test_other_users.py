@@ -1,7 +1,5 @@
 """The pages on which an application runs as another user than its node."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

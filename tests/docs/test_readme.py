@@ -3,8 +3,6 @@
 They share a file, and so a worker, because both would choose port 9001.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The page for users of Redis, whose commands must print what those of Redis print."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

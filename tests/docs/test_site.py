@@ -1,7 +1,5 @@
 """The links of all pages, and the documentation site with its API reference and its search."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from importlib import import_module

@@ -1,7 +1,5 @@
 """The store's pages, whose commands run unchanged except for the ports."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

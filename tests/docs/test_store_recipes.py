@@ -1,7 +1,5 @@
 """The shell recipes of the store's pages."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -5,8 +5,6 @@ Run it as `python -m tests.faults.broken_programs RULE PROGRAM ...`. RULE names 
 remaining arguments.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from typing import Any

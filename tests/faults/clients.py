@@ -5,8 +5,6 @@ client written in C does. It relies on the node to reply in time, and to say whe
 may have been applied.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

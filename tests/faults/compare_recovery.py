@@ -4,8 +4,6 @@ Random simulation finds few bugs that only cost time, so run this after a change
 replication, on a quiet machine. Each node has the default settings and a network of its own.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

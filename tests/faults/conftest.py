@@ -1,7 +1,5 @@
 """Clusters that the tests of one file share, on this host or on private hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

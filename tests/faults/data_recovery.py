@@ -12,8 +12,6 @@ of the runbook.
     hosts 1 2 3  ◄────►   host 4  ◄────►   host 5
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
@@ -23,7 +21,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import Any, NamedTuple, Self, TypeAlias
+from typing import Any, NamedTuple, Self
 
 import kvstore
 from kvstore.client.results import DeleteResult, PutResult
@@ -46,7 +44,7 @@ STORES = ("other", "etcd")
 
 NAMESPACES = (b"", b"shop", b"any/bytes \xff")
 
-Content: TypeAlias = "dict[tuple[bytes, bytes], tuple[bytes, bool]]"
+type Content = dict[tuple[bytes, bytes], tuple[bytes, bool]]
 """A mapping from (namespace, key) to (value, has_lease)."""
 
 

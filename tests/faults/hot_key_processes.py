@@ -1,7 +1,5 @@
 """Processes that read the shared memory of nodes on this host, and their results."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Concurrent recording clients, and a check of all their results."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Sequence
 from typing import Self

@@ -5,8 +5,6 @@ succeeded, `PolicyChanger.verify` knows which policy must have allowed it. If a 
 taken effect, a read finds a value that no recorded call wrote.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator

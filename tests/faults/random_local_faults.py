@@ -1,7 +1,5 @@
 """Random faults of nodes and local readers, and statistics of what the readers have seen."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

@@ -10,8 +10,6 @@ An absent key is different, because a key can be absent several times. So each g
 is recorded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Thousands of watches of the asyncio client, while nodes are killed and disks hang."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Clients that wait at a learner which is cut off from its leader, but not from them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

@@ -4,8 +4,6 @@ Nodes must report the damage and must not spread it. The tests follow the steps 
 lost data directories" in docs/operations/operations.md.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path

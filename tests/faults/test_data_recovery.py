@@ -3,8 +3,6 @@
 No acknowledged change may be lost.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import product

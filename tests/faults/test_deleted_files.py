@@ -3,8 +3,6 @@
 To reproduce a failed run, set SUNRPC_KV_SEED to the seed that it printed.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

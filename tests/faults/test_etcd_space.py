@@ -1,7 +1,5 @@
 """Clients of an etcd that is full, or that is compacted while they watch."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

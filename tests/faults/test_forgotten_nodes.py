@@ -3,8 +3,6 @@
 Clients know all addresses, and some of them call the old node first.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

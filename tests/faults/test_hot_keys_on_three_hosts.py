@@ -1,7 +1,5 @@
 """Reads with a maximum age as they are deployed: from Python and C, next to every node."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from bisect import bisect_left

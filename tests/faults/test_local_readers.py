@@ -1,7 +1,5 @@
 """Shared memory as other processes see it while nodes are paused and killed."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

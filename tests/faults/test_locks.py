@@ -1,7 +1,5 @@
 """Locks that kvctl holds in a real cluster, when a holder or the leader is killed."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -1,7 +1,5 @@
 """Three nodes started at a terminal, with no pause between the commands."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Leftovers of a node on its host. After the node stops, only its data may remain."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

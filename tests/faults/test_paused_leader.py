@@ -4,8 +4,6 @@ The requests wait in its sockets during the pause. They are sent after its succe
 acknowledged a change, so each reply must have the new value, or no value.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

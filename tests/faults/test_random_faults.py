@@ -6,8 +6,6 @@ rounds. This file runs one round for every 20 of those. To reproduce a failed ru
 SUNRPC_KV_SEED to the seed that it printed.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

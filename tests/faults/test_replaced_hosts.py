@@ -4,8 +4,6 @@ To repeat a failed run, set SUNRPC_KV_SEED to the seed that it printed, with the
 SUNRPC_KV_SOAK. The test runs once for every 20 soak rounds.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

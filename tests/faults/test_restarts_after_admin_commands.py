@@ -3,8 +3,6 @@
 `tests/simulation/test_restarts.py` tries every majority, and every moment before the reply.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ They must receive these changes only once, and memory use must stay bounded on e
 `make soak` sets SUNRPC_KV_SOAK to its number of rounds. Every 10 rounds add one cycle here.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from functools import partial

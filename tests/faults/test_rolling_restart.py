@@ -3,8 +3,6 @@
 No call may fail. A watch must report every change, and a lock must stay held.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

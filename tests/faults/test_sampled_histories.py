@@ -1,7 +1,5 @@
 """Sampled histories: the checker must reject one if, and only if, it rejects the complete one."""
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Clients and nodes on a host whose name server does not reply."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

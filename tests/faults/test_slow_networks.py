@@ -1,7 +1,5 @@
 """Links of 4 Mbit/s to the clients or to one of the nodes. A large value takes seconds to send."""
 
-from __future__ import annotations
-
 import pytest
 
 import kvstore

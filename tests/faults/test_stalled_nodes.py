@@ -1,7 +1,5 @@
 """Clients that wait at a node whose disk hangs or is full."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

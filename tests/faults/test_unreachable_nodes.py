@@ -3,8 +3,6 @@
 The test and all clients run on a fourth host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import queue

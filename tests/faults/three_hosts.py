@@ -4,8 +4,6 @@ The nodes run as a user of their own, and open their cache to a group, as docs/s
 describes. Their data is in each host's /run, so a busy disk causes no elections.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A client that watches all keys during faults, and checks that it has missed nothing."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator

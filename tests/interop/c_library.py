@@ -1,7 +1,5 @@
 """The C library, built once for each test run with the sanitizers, and programs that link to it."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

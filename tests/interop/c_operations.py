@@ -1,7 +1,5 @@
 """Each public function of the C library as a command, and servers that work on single records."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The C programs in `c`, built with stock rpcgen and gcc, and run as clients or servers."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The C library as a reader of hot keys in its own process, and a fake node for it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A `kv_store` of the C library, in a process of c/store_driver.c that runs under sanitizers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Fixtures of the interoperability tests: C programs, torture.x, and a cluster in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

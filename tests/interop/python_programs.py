@@ -1,7 +1,5 @@
 """Python clients and servers for torture.x, which run in the test's process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The files of examples/auth_sys, built and run as its README says."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The C library while each allocation fails in turn. c/operation_driver.c has the checks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 Its calls to the store have an hour, so if anything waited for one, the test would time out.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator

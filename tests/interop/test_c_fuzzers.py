@@ -5,8 +5,6 @@ its number of rounds, each of which adds 1,000 inputs. To see a failure again, r
 its message with the input that libFuzzer has saved.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The C library as its users get it: built from the sdist, installed, and found by pkg-config."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

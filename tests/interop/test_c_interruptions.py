@@ -1,7 +1,5 @@
 """Watches of the C library that end early, after a signal or `kv_store_interrupt`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

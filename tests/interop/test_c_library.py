@@ -3,8 +3,6 @@
 The rules that it shares with the other clients are in tests/kvstore/contract/clients.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 import signal

@@ -1,7 +1,5 @@
 """The C library at its limits for replies, which a fuzzer's short inputs don't reach."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from contextlib import ExitStack

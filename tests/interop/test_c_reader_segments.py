@@ -1,7 +1,5 @@
 """The C reader with a fake node, whose segment is stale, changing, damaged or forged."""
 
-from __future__ import annotations
-
 import os
 import platform
 import random

@@ -1,7 +1,5 @@
 """The C library under ThreadSanitizer, which also sees what libtirpc and OpenSSL copy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

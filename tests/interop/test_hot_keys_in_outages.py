@@ -1,7 +1,5 @@
 """Hot keys while their node runs but its cluster is down, on both engines and for every reader."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

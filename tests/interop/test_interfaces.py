@@ -1,7 +1,5 @@
 """The `.x` files of this project, as other compilers see them."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

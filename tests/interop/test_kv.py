@@ -1,7 +1,5 @@
 """C clients generated from kv.x: with all-zero headers, and on a follower whose leader stops."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Every XDR construct, sent through every procedure of torture.x between C and Python."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import subprocess

@@ -4,8 +4,6 @@
 code, so it also catches a bug that an encoder and its decoder share.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import math
 import os

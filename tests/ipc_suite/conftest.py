@@ -1,7 +1,5 @@
 """Fixtures for names and memory, and a helper that kills a child at each step of `ipc_suite`."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import signal

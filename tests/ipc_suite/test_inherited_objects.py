@@ -1,7 +1,5 @@
 """Objects that a child inherits, after `os.fork` and after a fork in C that runs no hooks."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal
@@ -10,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from functools import wraps
 from pathlib import Path
-from typing import ParamSpec
 
 import pytest
 
@@ -21,8 +18,6 @@ from ipc_suite.base.ofd_locks import is_locked
 from tests.support.processes import breakpoints
 from tests.support.processes.forking import Fork, both_forks
 
-P = ParamSpec("P")
-
 pytestmark = both_forks
 
 
@@ -30,7 +25,7 @@ def run_child(work: Callable[[], object], fork: Fork | None = None) -> None:
     assert not breakpoints.was_killed(breakpoints.fork(work, fork))
 
 
-def without_threads(test: Callable[P, None]) -> Callable[P, None]:
+def without_threads[**P](test: Callable[P, None]) -> Callable[P, None]:
     """Run a test in a child, because pytest's threads could make a fork in C hang."""
 
     @wraps(test)

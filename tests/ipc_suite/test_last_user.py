@@ -1,7 +1,5 @@
 """The state that each kind of object keeps when its last user exits or is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

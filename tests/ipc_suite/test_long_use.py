@@ -1,7 +1,5 @@
 """Soak test: creating, using and removing objects thousands of times leaks nothing."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Installations that lack packages of the extra `ipc`. Errors say what to install."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

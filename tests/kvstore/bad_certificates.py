@@ -1,7 +1,5 @@
 """The ways in which TLS can fail at one node, for a client that has `authority().client`."""
 
-from __future__ import annotations
-
 import subprocess
 from functools import cache
 

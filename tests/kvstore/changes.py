@@ -3,8 +3,6 @@
 `put(b"k", b"v")` and `delete(prefix(b"k"))` return changes. `as_command` wraps one in a command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node and a cluster for tests without special requirements."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

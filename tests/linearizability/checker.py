@@ -10,12 +10,9 @@ without it is also possible after it. This keeps the search small if there are m
 same goes for a swap that has failed.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import TypeAlias
 
 NEVER = float("inf")
 
@@ -56,7 +53,7 @@ class Expiry:
     expected: bytes
 
 
-Action: TypeAlias = Read | Write | Swap | Expiry
+type Action = Read | Write | Swap | Expiry
 
 
 @dataclass(frozen=True)

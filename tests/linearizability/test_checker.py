@@ -1,7 +1,5 @@
 """Tests of the checker, with handwritten histories and histories of a simulated register."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Paths of the monitoring files that we ship, and of their page."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 MONITORING = Path(__file__).parents[2] / "deploy/monitoring"

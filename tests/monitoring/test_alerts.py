@@ -7,8 +7,6 @@ Values are in promtool's notation. `7x40` is the value 7 and then 40 repetitions
 begins at 0 and increases by 60 each minute, 40 times. So `1x10 0x29` also has 41 values.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

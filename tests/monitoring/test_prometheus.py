@@ -1,7 +1,5 @@
 """A real Prometheus that monitors a real cluster with the project's rules and dashboard."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
@@ -39,7 +37,7 @@ class MonitoredCluster(NamedTuple):
         """Return whether Prometheus has started, and has seen every node."""
         try:
             seen = self.query_api("query", query="kvd_uptime_seconds")["result"]
-        except (OSError, AssertionError):  # it does not listen yet, or responds with 503
+        except OSError, AssertionError:  # it does not listen yet, or responds with 503
             return False
         return len(seen) == len(self.metrics)
 

@@ -17,8 +17,6 @@ Commands and other tests can run in the simulation, too:
     python -m tests.platforms.other_systems macos pytest -n0 tests/calc
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import builtins
@@ -36,11 +34,9 @@ from inspect import currentframe
 from multiprocessing import get_context
 from pathlib import Path
 from types import FrameType, ModuleType, SimpleNamespace
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import pytest
-
-T = TypeVar("T")
 
 SYSTEMS: Final = {
     "windows": ("win32", ("add_reader", "add_writer", "remove_reader", "remove_writer")),
@@ -75,7 +71,7 @@ _REAL_MACHINE: Final = (
 class System(Protocol):
     """The type of the fixture `system`."""
 
-    def __call__(self, function: Callable[..., T], /, *arguments: Any) -> T: ...
+    def __call__[T](self, function: Callable[..., T], /, *arguments: Any) -> T: ...
 
 
 @pytest.fixture(

@@ -5,8 +5,6 @@
 It needs only the installed package, because the fixtures of the other tests need Linux.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import os

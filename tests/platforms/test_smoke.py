@@ -1,7 +1,5 @@
 """The smoke test for Windows and macOS also runs here, so that it keeps up with the API."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

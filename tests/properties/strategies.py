@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import struct
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from hypothesis import strategies as st
 
@@ -24,7 +24,7 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
 if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy
 
-Values: TypeAlias = "SearchStrategy[Any]"
+type Values = SearchStrategy[Any]
 
 MAX_DEPTH = 3
 """The recursion depth beyond which only the shallowest possible values are drawn."""

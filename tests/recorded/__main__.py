@@ -5,8 +5,6 @@ format has changed. A version counts as released once CHANGELOG.md gives its dat
 may lack the Git tags.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

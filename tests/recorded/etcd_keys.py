@@ -4,8 +4,6 @@ The sample is text instead of a snapshot, so that any version of etcd can take i
 fixed, so it changes only if a format does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tempfile

@@ -1,7 +1,5 @@
 """The files of `ipc_suite` that `make record` writes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import patch
 

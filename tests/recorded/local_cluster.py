@@ -1,7 +1,5 @@
 """The `cluster.json` of a local cluster that `make record` writes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvstore.kvd.local_cluster.cluster_file import write_ports

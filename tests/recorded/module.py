@@ -1,7 +1,5 @@
 """The output of `rpcgen-py compile` that `make record` writes."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The state of the store that `make record` writes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.kvstore.kvd.mvcc.state_machines import content, full_state_machine

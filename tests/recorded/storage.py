@@ -1,7 +1,5 @@
 """The log, the snapshot and the small files of a data directory that `make record` writes."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Recorded cluster data, which every later version must be able to start from."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Recorded keys in etcd, which every later version must understand as their writer did."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

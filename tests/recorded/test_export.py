@@ -1,7 +1,5 @@
 """A recorded export, which every later version must import."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Recorded files of `ipc_suite`, which every later version must be able to read and modify."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The recorded `cluster.json`, with which every later version must find a local cluster's nodes."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Recorded output of `rpcgen-py compile`, which must work with every later version."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterator

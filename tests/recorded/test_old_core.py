@@ -4,8 +4,6 @@
 no longer write, and their nodes used version 1 of the peer protocol.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 It must never change the files of a released version, or those whose format is the same.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from unittest.mock import MagicMock, Mock

@@ -1,7 +1,5 @@
 """A recorded state of the store, covering every kind of data and of stored result."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -5,8 +5,6 @@
 small files of a data directory.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The directories of recorded files. Each is named after the version that wrote it."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

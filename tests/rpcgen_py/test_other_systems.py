@@ -3,8 +3,6 @@
 The `system` fixture runs a function on a simulation of each system.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import sys

@@ -3,8 +3,6 @@
 Each `build_` function returns the program's path, or skips the test if it can't be built here.
 """
 
-from __future__ import annotations
-
 import platform
 import shutil
 import subprocess

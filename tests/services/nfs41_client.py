@@ -5,8 +5,6 @@
 Prints the file DIRECTORY/NAME. The generated nfs41.py must be next to this script.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Kerberos with libtirpc, MIT's kadmin and kadmind, and nfs-ganesha."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

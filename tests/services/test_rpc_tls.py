@@ -1,7 +1,5 @@
 """RPC-with-TLS with OpenSSL, GnuTLS and libtirpc."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

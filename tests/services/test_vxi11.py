@@ -4,8 +4,6 @@ The instrument is a generated server. Some real instruments never mark the last 
 A proxy in front of the server imitates them.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Generated clients of a NIS server. YPPROC_ALL returns several results in one reply."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -3,8 +3,6 @@
 They are detected by the programs of `programs`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

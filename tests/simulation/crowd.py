@@ -5,8 +5,6 @@ so `CrowdWatcher` and `Crowd` imitate their parts: a node that is stalled or has
 polls, and the watcher continues at another node.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import cache, partial

@@ -3,8 +3,6 @@
 They use a copy because a node that refuses to start would need an operator, and the run would end.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from pathlib import Path
@@ -70,7 +68,7 @@ def check_damage_is_noticed(
     damage = _damage_one_file(world.rng, disk)
     try:
         damaged = recover(disk)
-    except (StorageError, NodeUnavailableError):
+    except StorageError, NodeUnavailableError:
         world.counts["damaged files noticed"] += 1
         return
     world.counts["damaged files that were not needed"] += 1

@@ -7,8 +7,6 @@ change, as many nodes die as the old voters and the new ones can both spare. The
 the others have elected a leader and applied a write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any

@@ -6,8 +6,6 @@ not affect a run. Call them between a replica's rounds, or once it has stopped.
 
 # ruff: noqa: SLF001 (the invariants are about private state)
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvstore.kvd.engine.cluster.replica.proposals import ProposalQueue, ProposedChange, _request_id

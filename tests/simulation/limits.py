@@ -1,7 +1,5 @@
 """Internal limits of the product, lowered so that a small cluster reaches the code behind them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -3,8 +3,6 @@
 They are detected by `model`, by `damage`, or by a check of the rule that they break.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -6,8 +6,6 @@ committed a write in those few milliseconds, which hardly ever happens by chance
 tests the rule itself. It does not look at round numbers, which are the core's way to keep the rule.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from kvstore.kvd._generated import raft

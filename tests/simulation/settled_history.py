@@ -8,17 +8,14 @@ without a result take effect at any later time, or never. `settle` only makes th
 so an order that explains the settled history also explains the original one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeAlias
 
 from kvstore._generated import kv
 from tests.linearizability.checker import Call, Swap, Write, split_by_key
 from tests.simulation.clients import NUMBER_BYTES
 
-States: TypeAlias = Sequence[Mapping[tuple[bytes, bytes], kv.kv_item]]
+type States = Sequence[Mapping[tuple[bytes, bytes], kv.kv_item]]
 """For each revision, the items by namespace and key."""
 
 

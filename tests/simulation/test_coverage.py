@@ -1,7 +1,5 @@
 """The simulator commits every kind of command in command.x, with every option."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator

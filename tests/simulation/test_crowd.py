@@ -1,7 +1,5 @@
 """Thousands of simulated watchers, while nodes are killed and disks hang."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 

@@ -3,8 +3,6 @@
 `test_simulation` checks that they detect the `client_mutants`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random

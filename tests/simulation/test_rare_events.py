@@ -4,8 +4,6 @@ Any change to the product's timing gives every seed another run, so no test may 
 seeds of a scenario reach all of its events, and a test tries one after another until they have.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections import Counter

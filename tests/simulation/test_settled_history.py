@@ -1,7 +1,5 @@
 """The committed log decides a history with unknown results, and hides none of its violations."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -6,17 +6,14 @@ return value is the result of the call. Blocking and asyncio drivers differ only
 the three kinds of steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Hashable
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
 from kvstore._generated import kv
 from rpcgen_py import Procedure
 
-R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 Args = TypeVar("Args")
 Reply = TypeVar("Reply")
@@ -45,7 +42,7 @@ LINEARIZABLE: Final = Freshness()
 """The default: a read sees every change that was acknowledged before it began."""
 
 
-class StoreCall(NamedTuple, Generic[R]):
+class StoreCall[R](NamedTuple):
     """The description of a call. `parse_reply` converts a successful reply to the result.
 
     `kind` is `READ`, `IDEMPOTENT` or `CHANGE`, and decides when the call may be retried.
@@ -67,7 +64,7 @@ class StoreCall(NamedTuple, Generic[R]):
     has_receipt: bool = True
 
 
-def store_call(
+def store_call[Args, Reply, R](
     procedure: Procedure[[Args], Reply],
     make_arguments: Callable[[kv.kv_request_header], Args],
     parse_reply: Callable[[Reply], R],
@@ -88,7 +85,7 @@ class _Failure(Protocol):
     def error(self) -> kv.kv_error: ...
 
 
-def success(result: _Success[R] | _Failure) -> R:
+def success[R](result: _Success[R] | _Failure) -> R:
     """Return the `ok` of a reply's result, for which `check_reply` has raised no error."""
     return result.ok  # type: ignore[union-attr]
 
@@ -144,5 +141,5 @@ class Share(NamedTuple):
     make_flow: Callable[[], Flow[Any]]
 
 
-Step: TypeAlias = Send | Sleep | Share
-Flow: TypeAlias = Generator[Step, Any, R]
+type Step = Send | Sleep | Share
+type Flow[R] = Generator[Step, Any, R]

@@ -1,7 +1,5 @@
 """Addresses without a port, which stand for the node that is registered with the host's rpcbind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, cast
 

@@ -1,7 +1,5 @@
 """Hints for users who try names from redis-py, etcd3 or kazoo."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from _sunrpc_stdlib.guards.unentered import Unentered

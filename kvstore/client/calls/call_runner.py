@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from weakref import ref
 
 from msgspec.structs import replace
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from kvstore.client.base.settings import Settings
     from kvstore.client.results import StatusReply
 
-R = TypeVar("R")
 
 MAX_REDIRECTED_SIZE: Final = 1 << 16
 """Maximum size in bytes of a request that a follower redirects to the leader. The follower forwards
@@ -144,7 +143,9 @@ class CallRunner:
             )
         return reply
 
-    def run(self, call: StoreCall[R], seconds: float, first_address: str | None = None) -> Flow[R]:
+    def run[R](
+        self, call: StoreCall[R], seconds: float, first_address: str | None = None
+    ) -> Flow[R]:
         """Return the result of a call within `seconds`, not counting the wait in a queue.
 
         The first attempt goes to `first_address`, or by default to the node that replied last.
@@ -155,7 +156,7 @@ class CallRunner:
         )
         return self.run_until(call, deadline, first_address)
 
-    def run_until(
+    def run_until[R](
         self, call: StoreCall[R], deadline: Deadline, first_address: str | None = None
     ) -> Flow[R]:
         """Wait for a slot, and return the result of a call before `deadline`."""
@@ -210,7 +211,7 @@ class CallRunner:
             self._next_report_times[is_transient] = now + _REPORT_INTERVAL
             self._settings.on_outage(error)
 
-    def _run_in_session(
+    def _run_in_session[R](
         self, call: StoreCall[R], deadline: Deadline, first_address: str | None
     ) -> Flow[R]:
         """Run a change in a session, so that the cluster executes it at most once.
@@ -246,7 +247,7 @@ class CallRunner:
             yield Sleep(pause)
         return (yield from self._run_attempts(call, deadline, first_address))
 
-    def _run_attempts(
+    def _run_attempts[R](
         self,
         call: StoreCall[R],
         deadline: Deadline,

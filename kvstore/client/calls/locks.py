@@ -223,7 +223,7 @@ class LeaderObserver:
                     if previous_leader is None or previous_leader.key == item.key:
                         self._leader = yield from self.current(runner, timeout, item.mod_revision)
                     self._events.popleft()
-            except (CompactedError, FutureRevisionError):  # read the current state
+            except CompactedError, FutureRevisionError:  # read the current state
                 self._cursor = None
                 self._events.clear()
             if self._leader is not None and self._leader != previous_leader:

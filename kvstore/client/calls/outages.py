@@ -7,7 +7,7 @@ flow again, until the caller's deadline.
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from kvstore.client.base.flow import Sleep
 from kvstore.client.calls.retry import TRANSIENT
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from kvstore.client.base.flow import Flow
     from kvstore.client.calls.call_runner import CallRunner
 
-R = TypeVar("R")
 
 OUTAGE_ERRORS: Final = (
     *TRANSIENT,
@@ -44,7 +43,7 @@ _PAUSE: Final = 1.0
 """Seconds between runs of a flow. Each run tries all nodes."""
 
 
-def retry_after_outages(
+def retry_after_outages[R](
     runner: CallRunner, make_flow: Callable[[], Flow[R]], deadline: float = inf
 ) -> Flow[R]:
     """Run a flow, and return its result. After an outage, run it again, until `deadline`.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakValueDictionary, ref
 
 from _sunrpc_stdlib.guards.callbacks import checked_callback
@@ -30,14 +30,13 @@ if TYPE_CHECKING:
     from kvstore.client.calls.leases import LeaseKeeper
     from kvstore.item import Item
 
-R = TypeVar("R")
 
 _MAX_PAUSE_FACTOR: Final = 8
 """Maximum pause after the first attempt, as a multiple of the attempt's duration. Pauses are random
 to reduce conflicts. They shrink with each attempt, so that no client starves."""
 
 
-def update(
+def update[R](
     runner: CallRunner,
     key_locks: KeyLockQueue,
     key: Any,

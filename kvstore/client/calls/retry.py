@@ -5,8 +5,6 @@ next ──► Attempt(address, …) ──► a reply:  record_reply
   └──────── Sleep(seconds) ◄───────────────┘                or is unsafe
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final, NoReturn

@@ -145,7 +145,7 @@ class FollowCursor(WatchCursor):
             poll_once = partial(self._poll_once, runner, remaining, timeout, may_share=may_share)
             try:
                 events = yield from retry_after_outages(runner, poll_once, deadline)
-            except (CompactedError, FutureRevisionError):
+            except CompactedError, FutureRevisionError:
                 self._restart_reading()
             except OUTAGE_ERRORS as error:
                 runner.report_outage(error)

@@ -5,13 +5,11 @@ over, or until the connection closes. So polls have connections of their own, wh
 only such abandoned polls are left on them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from copy import copy
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -25,7 +23,7 @@ has 1024 in progress."""
 LINGER: Final = 0.5
 """Seconds for which an abandoned poll or connection is kept, in case it is needed again."""
 
-Route: TypeAlias = tuple[str, int]
+type Route = tuple[str, int]
 """The address of a node, and the number of a connection to it. Number 0 carries no long polls."""
 
 

@@ -9,8 +9,6 @@ job control. Because the group may include such processes, kvctl never signals i
 - If kvctl is killed, or frozen for too long, the watchdog kills them (`child_watchdog`).
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

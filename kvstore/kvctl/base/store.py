@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from kvstore._generated.kv import KV_WANT_COUNT
 from kvstore.client._generated.store import Store
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from kvstore.client.base.flow import Freshness, Send, StoreCall
     from kvstore.client.results import Event
     from rpcgen_py.lowlevel import StreamConnection
-
-R = TypeVar("R")
 
 
 class _ResumingDriver(FlowDriver):
@@ -64,7 +62,7 @@ class LowLevelStore(Store):
         """The id of the cluster that has replied, or 0 before the first reply."""
         return self._driver.runner.cluster_id
 
-    def run(self, call: StoreCall[R], retry_until: float = NO_RETRY) -> R:
+    def run[R](self, call: StoreCall[R], retry_until: float = NO_RETRY) -> R:
         """Run a `StoreCall` built by one of the `kvstore.client` modules.
 
         If the cluster is unavailable, wait for it until `retry_until`, on the client's clock.

@@ -11,7 +11,7 @@ from itertools import chain, groupby, islice
 from operator import attrgetter
 from tempfile import SpooledTemporaryFile
 from threading import Lock
-from typing import TYPE_CHECKING, Final, TextIO, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, TextIO, cast
 
 from _sunrpc_stdlib.cmdline import add_option, progress
 from _sunrpc_stdlib.text_files import open_text
@@ -253,8 +253,8 @@ def _print_summary(bulk: BulkPut, key_filter: KeyFilter, options: argparse.Names
     key_filter.report()
 
 
-Batch: TypeAlias = dict[bytes, bytes]
-Pending: TypeAlias = "deque[tuple[Future[None], Batch]]"
+type Batch = dict[bytes, bytes]
+type Pending = deque[tuple[Future[None], Batch]]
 
 MAX_PENDING_BATCHES: Final = 8
 """Maximum number of batches that are sent at the same time."""

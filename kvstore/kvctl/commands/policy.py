@@ -151,7 +151,7 @@ def _exported_policy(path: Path) -> str | None:
             return None
         with open_text(path.open("rb")) as file:
             origin, _ = read_file(file)
-    except (OSError, ImportFileError):  # `read_policy` reports what is wrong
+    except OSError, ImportFileError:  # `read_policy` reports what is wrong
         return None
     if origin.policy is PolicyStatus.HIDDEN:
         raise PolicyError(f"{path}: the policy was left out; export again with --cluster-key-file")
@@ -266,7 +266,7 @@ def _caller_identity(caller: str, host: str) -> Identity:
         return Identity(0, Peer("tcp", str(ip_address(caller))))
     try:
         user = pwd.getpwuid(int(caller)) if caller.isdecimal() else pwd.getpwnam(caller)
-    except (KeyError, OverflowError):
+    except KeyError, OverflowError:
         if not caller.isdecimal():
             raise InvalidRequestError(
                 f"this host has no user {caller!r}; use the number, account:{caller} for an "

@@ -11,7 +11,7 @@ value target, in `lease` (a hex string) for the lease target, and in `number` fo
 import argparse
 import json
 from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Any, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta, Struct, field
@@ -42,10 +42,6 @@ from kvstore.kvctl.base.output import (
     write_json,
     write_table,
 )
-
-Part = TypeVar("Part")
-T = TypeVar("T")
-
 
 _Data = str | Base64
 _Number = Annotated[int, Meta(ge=0)]
@@ -135,7 +131,9 @@ def _reject_duplicates(fields: list[tuple[str, object]]) -> None:
         names.add(name)
 
 
-def _build_parts(name: str, parts: Iterable[Part], build: Callable[[Part], T]) -> Iterator[T]:
+def _build_parts[Part, T](
+    name: str, parts: Iterable[Part], build: Callable[[Part], T]
+) -> Iterator[T]:
     """Yield `build(part)` for each part. Errors name the part, such as `success[0]`."""
     for index, part in enumerate(parts):
         try:

@@ -34,8 +34,6 @@ If memos serve all cached keys, so that only one in 64 hits of any key is visibl
 points lower. Counts are no better then, since the hit bytes do not show which keys are borderline.
 """
 
-from __future__ import annotations
-
 from array import array
 from typing import Final
 

@@ -15,7 +15,7 @@ committed entries are applied.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 from kvstore._generated import kv
 from kvstore.hotcache.layout import cache_key_prefix
@@ -50,7 +50,7 @@ _REVISION: Final = 0
 _APPLIED_INDEX: Final = 2
 """Positions in `KeyPublisher._state`."""
 
-Touched: TypeAlias = "tuple[int, bytes, Iterable[bytes] | None]"
+type Touched = tuple[int, bytes, Iterable[bytes] | None]
 """The index of an entry, its namespace, and the keys that it may change, or None if unknown."""
 
 
@@ -99,7 +99,7 @@ class CacheStats(NamedTuple):
     entries: int
 
 
-_HiddenKey: TypeAlias = "tuple[bytes, bytes, int]"
+type _HiddenKey = tuple[bytes, bytes, int]
 """Namespace, key, and the index of the last entry that changes it."""
 
 

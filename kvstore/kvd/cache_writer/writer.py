@@ -1,7 +1,5 @@
 """The writer of a segment. Only the thread that applies the node's log uses it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection
 from itertools import starmap

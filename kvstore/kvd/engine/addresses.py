@@ -1,7 +1,5 @@
 """The addresses of nodes: how they are written, and which of them other hosts can reach."""
 
-from __future__ import annotations
-
 import ipaddress
 from functools import lru_cache
 

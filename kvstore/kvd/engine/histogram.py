@@ -1,7 +1,5 @@
 """Histograms of durations, for `/metrics`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BOUNDS: Final = (

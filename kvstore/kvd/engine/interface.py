@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvstore.kvd.mvcc.state_machine import StateMachine
 
 
-ReadItem: TypeAlias = "Callable[[bytes, bytes, int], kv.kv_item | None]"
+type ReadItem = Callable[[bytes, bytes, int], kv.kv_item | None]
 """A function that returns an item, given its namespace, key and revision (0: the newest)."""
 
 
@@ -251,9 +251,6 @@ def random_id() -> int:
     return secrets.randbits(61) | 1 << 62
 
 
-Result = TypeVar("Result")
-
-
 def complete(future: asyncio.Future[Any], result: object) -> None:
     """Give a future its result or exception, unless it has been cancelled."""
     if future.done():
@@ -264,7 +261,9 @@ def complete(future: asyncio.Future[Any], result: object) -> None:
         future.set_result(result)
 
 
-def future_callback(future: asyncio.Future[Result]) -> Callable[[Result | RequestError], None]:
+def future_callback[Result](
+    future: asyncio.Future[Result],
+) -> Callable[[Result | RequestError], None]:
     """Return a callback that resolves `future` with a result or an exception."""
     return partial(complete, future)
 

@@ -88,7 +88,7 @@ def resident_bytes() -> int:
     try:
         # The second field is the number of resident pages (proc(5)).
         return int(Path("/proc/self/statm").read_bytes().split()[1]) * _PAGE_SIZE
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 

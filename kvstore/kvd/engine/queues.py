@@ -11,20 +11,18 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 import msgspec
 
 from kvstore.kvd.engine.errors import deadline_error
 from kvstore.kvd.mvcc.command_results import RequestError
 
-Item = TypeVar("Item")
-
-Callback: TypeAlias = "Callable[[Any], None]"
+type Callback = Callable[[Any], None]
 """A function that gets the result of a call, or its `RequestError`."""
 
 
-class _FairQueue(Generic[Item]):
+class _FairQueue[Item]:
     """The waiting items of each connection, oldest first."""
 
     def __init__(self) -> None:

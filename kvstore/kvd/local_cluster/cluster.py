@@ -12,7 +12,7 @@ from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from _sunrpc_stdlib.guards.probes import exists
 from kvstore._generated import kv
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from kvstore.kvd.local_cluster.directory import ClusterDirectory, LocalNode
     from rpcgen_py import Connection
 
-Report: TypeAlias = "Callable[[str], None]"
+type Report = Callable[[str], None]
 """A function that shows a message to the user."""
 
 MAX_NODES: Final = 9
@@ -491,7 +491,7 @@ def _prove_key(key_file: Path, connection: Connection, channel: str, timeout: fl
     """Become an operator on this connection. Return False if the key is unreadable or wrong."""
     try:
         key = read_key(key_file)
-    except (ClusterKeyError, OSError):
+    except ClusterKeyError, OSError:
         return False
     return prove_cluster_key(key, connection, channel, timeout)
 

@@ -18,8 +18,6 @@ DIR/tls/client.crt, client.key    for kvctl and other clients
 DIR/tls/checksums                 tells these files from those that the user has put in their place
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re
@@ -155,7 +153,7 @@ class ClusterDirectory:
             ) from None
         except OSError as error:
             raise ClusterError(directory_error_message(error, self.path, "--dir")) from None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise ClusterError(
                 f"{self._cluster_file}: damaged, or not written by kvctl. If this is a local "
                 "cluster, its data is intact; write the file again, with an entry for each "
@@ -541,7 +539,7 @@ def _create_certificate(directory: Path, name: str, extensions: str, *signer: st
         subprocess.run(  # noqa: S603 (a fixed command, no shell)
             command, cwd=directory, input=_OPENSSL_CONFIG, capture_output=True, check=True
         )
-    except (FileNotFoundError, PermissionError):  # the latter if a directory in PATH is private
+    except FileNotFoundError, PermissionError:  # the latter if a directory in PATH is private
         raise ClusterError(
             "--tls needs the program openssl, which is missing; install the package openssl"
         ) from None

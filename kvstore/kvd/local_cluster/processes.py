@@ -1,7 +1,5 @@
 """The running nodes of local clusters, found by their command lines, whatever their files say."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

@@ -6,11 +6,9 @@ The limits must not become settings: with different limits, nodes would compute 
 change one, add a command version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain
-from typing import Final, TypeAlias, assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -44,7 +42,7 @@ class RequestError(PicklableError):
         return ErrorResult(self.code, self.message, self.reason, self.lease)
 
 
-ErrorResult: TypeAlias = commands.command_refused
+ErrorResult = commands.command_refused
 """A `RequestError` as a value."""
 
 
@@ -65,25 +63,25 @@ SEQUENCE_REUSED: Final = rejection_result(
 )
 """The result of a change whose checksum differs from the one stored for its sequence number."""
 
-PutDone: TypeAlias = commands.command_put_done
+PutDone = commands.command_put_done
 """The result of a put. `previous` is set if it was requested and the key existed."""
 
-DeleteDone: TypeAlias = commands.command_delete_done
+DeleteDone = commands.command_delete_done
 """The result of a delete. `revision` is 0 if no key was deleted."""
 
-TxnDone: TypeAlias = commands.command_txn_done
+TxnDone = commands.command_txn_done
 """The result of a transaction. `revision` is 0 if nothing was changed."""
 
-LeaseGranted: TypeAlias = commands.command_lease_granted
+LeaseGranted = commands.command_lease_granted
 """The result of a lease grant. `ttl_ms` may be longer than requested."""
 
-LeaseRevoked: TypeAlias = commands.command_lease_revoked
+LeaseRevoked = commands.command_lease_revoked
 """The result of a lease revocation. `revision` is 0 if the lease had no keys."""
 
-LeaseKept: TypeAlias = commands.command_lease_kept
+LeaseKept = commands.command_lease_kept
 """The result of a lease renewal. `ttl_ms` counts from the renewal, on the replicated clock."""
 
-CompactDone: TypeAlias = commands.command_result_COMMAND_COMPACT
+CompactDone = commands.command_result_COMMAND_COMPACT
 """The result of a compaction. The compacted revision is now the requested one, or a later one."""
 
 
@@ -91,7 +89,7 @@ class MaintenanceDone(msgspec.Struct, frozen=True, gc=False):
     """The result of the cluster's own commands: time, expiry, alarms and feature level."""
 
 
-CommandResult: TypeAlias = (
+CommandResult = (
     PutDone
     | DeleteDone
     | TxnDone

@@ -17,15 +17,13 @@ such a key does not count it towards its limit (`is_collectable`), and has the s
 nodes.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import product
 from operator import attrgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvstore import lock_keys
 from kvstore._generated import kv
@@ -34,7 +32,7 @@ from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.lock_queues import LockQueues
 from kvstore.kvd.mvcc.sorted_map import SortedMap
 
-Bounds: TypeAlias = "tuple[bytes, bytes | None]"
+type Bounds = tuple[bytes, bytes | None]
 """The first key, and the first key after the range, or None if it has no end."""
 
 
@@ -72,7 +70,7 @@ def covers(span: Bounds, key: bytes) -> bool:
     return start <= key and (stop is None or key < stop)
 
 
-Versions: TypeAlias = "kv.kv_item | list[kv.kv_item]"
+type Versions = kv.kv_item | list[kv.kv_item]
 """The only version of a key, or all versions, oldest first."""
 
 _mod_revision = attrgetter("mod_revision")

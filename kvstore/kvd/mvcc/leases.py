@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
 from itertools import islice
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.item import LEASE_OF_KEYS
@@ -36,7 +36,7 @@ _STEP_MS: Final = 32
 """Length of a step in milliseconds. Leases that end within the same step share a list."""
 
 
-Lease: TypeAlias = snapshot.snapshot_lease
+Lease = snapshot.snapshot_lease
 """A lease. A renewal replaces the object. Times are milliseconds of the replicated clock.
 
 `renewal` is the number of renewals so far. An expiry command includes this number, so that it does
@@ -44,7 +44,7 @@ not end a lease that was renewed meanwhile.
 """
 
 
-LeasedKey: TypeAlias = tuple[bytes, bytes]
+type LeasedKey = tuple[bytes, bytes]
 """A key that is attached to a lease, and its namespace."""
 
 

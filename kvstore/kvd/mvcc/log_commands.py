@@ -7,7 +7,7 @@ gives the client an early error. The state machine does not rely on these checks
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from struct import Struct
-from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar, assert_never
+from typing import Any, Final, Literal, assert_never
 
 from msgspec.structs import replace
 
@@ -195,19 +195,16 @@ def may_scan_history(txn: kv.kv_txn_op) -> bool:
 
 # ---------------------------------------------------------------------- the kinds of commands
 
-KeyChange: TypeAlias = (
+KeyChange = (
     commands.command_change_COMMAND_PUT
     | commands.command_change_COMMAND_DELETE
     | commands.command_change_COMMAND_TXN
 )
 """The changes that name keys. `VersionedStore` applies them, and `StateMachine` all others."""
 
-K = TypeVar("K", bound=KeyChange)
-C = TypeVar("C", bound=commands.command_change)
-
 
 @dataclass(frozen=True, slots=True)
-class KeyKind(Generic[K]):
+class KeyKind[K: KeyChange]:
     """A kind of `KeyChange`. Clients send it, so sessions protect it from being applied twice.
 
     `level` is the feature level that has introduced it. A node stops at a command that it does not
@@ -226,7 +223,7 @@ class KeyKind(Generic[K]):
 
 
 @dataclass(frozen=True, slots=True)
-class OtherKind(Generic[C]):
+class OtherKind[C: commands.command_change]:
     """A kind of command that names no keys. `level` is as in `KeyKind`.
 
     Sessions protect the commands of a `"client"` from being applied twice. One that `adds_data` is
@@ -248,7 +245,9 @@ def _txn_of(*operations: kv.kv_operation) -> kv.kv_txn_op:
     return kv.kv_txn_op(compares=(), success=operations, failure=())
 
 
-def _leader_kind(arm: type[C], level: int, *, ends_leases: bool) -> OtherKind[C]:
+def _leader_kind[C: commands.command_change](
+    arm: type[C], level: int, *, ends_leases: bool
+) -> OtherKind[C]:
     return OtherKind(
         arm, level, "leader", adds_data=False, ends_leases=ends_leases, lease=None, check=None
     )
@@ -259,7 +258,7 @@ KINDS: Final[dict[int, KeyKind[Any] | OtherKind[Any]]] = {}
 """A row for each kind in command.x, by its number."""
 
 
-def _add(row: KeyKind[K] | OtherKind[C]) -> None:
+def _add[K: KeyChange, C: commands.command_change](row: KeyKind[K] | OtherKind[C]) -> None:
     KINDS[row.arm.kind] = row
 
 

@@ -6,23 +6,19 @@ node knows the highest stop below it. Random priorities keep the tree balanced, 
 (problem 13-4).
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
 from kvstore._generated import kv
 from kvstore.kvd.mvcc.keyspace import Bounds
 
-Value = TypeVar("Value")
-
 _ABOVE_ALL_KEYS: Final = b"\xff" * (kv.KV_KEY_MAX + 1)
 
 
-class RangeIndex(Generic[Value]):
+class RangeIndex[Value]:
     """Values that each belong to some key ranges. `random_below` is like `secrets.randbelow`."""
 
     def __init__(self, random_below: Callable[[int], int]) -> None:

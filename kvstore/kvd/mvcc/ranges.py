@@ -8,8 +8,6 @@ Two kinds of reads need no scan, and end in their first step: a count without fi
 or last keys in the queue of a lock.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from heapq import merge

@@ -9,8 +9,6 @@ Nobody closes a session, so most of them are abandoned, and those go first. Of t
 caller who has the most loses one. So nobody can take the sessions that others need for a retry.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from itertools import takewhile

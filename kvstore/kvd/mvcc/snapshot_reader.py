@@ -3,8 +3,6 @@
 `snapshot_writer` creates the pieces, and interfaces/snapshot.x describes their records.
 """
 
-from __future__ import annotations
-
 import struct
 from io import BytesIO
 from itertools import chain, compress, groupby

@@ -120,7 +120,7 @@ class FrozenState:
                 yield snapshot.snapshot_record_SNAPSHOT_CHANGES(changes=items)
 
 
-def content_hash(store: VersionedStore, revision: int) -> Generator[bytes | None, None, None]:
+def content_hash(store: VersionedStore, revision: int) -> Generator[bytes | None]:
     """Yield None after each slice of work, and finally the SHA-256 of the keys.
 
     The hash covers the compacted revision, `revision` (0 for the newest), the keys as they were at

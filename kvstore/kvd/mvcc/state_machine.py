@@ -373,7 +373,7 @@ class StateMachine:
         """Return the state that a reader has read. Raises `MalformedSnapshotError`."""
         return cls(reader)
 
-    def hash(self, revision: int) -> Generator[bytes | None, None, None]:
+    def hash(self, revision: int) -> Generator[bytes | None]:
         """Yield None after each slice of work, and finally the SHA-256 of all keys.
 
         It covers everything readable from the compacted revision to `revision` (0 for the newest),

@@ -6,8 +6,6 @@ directory, or its disk lost the end of the log. A majority without these entries
 others in their place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A change creates one revision, or none if it writes nothing. A transaction has c
 lists of operations. If all comparisons hold, the first list is applied, otherwise the second.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain

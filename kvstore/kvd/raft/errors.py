@@ -1,7 +1,5 @@
 """Errors of the consensus core."""
 
-from __future__ import annotations
-
 from _sunrpc_stdlib.pickling import PicklableError
 
 

@@ -6,7 +6,7 @@ structure or exhausting a counter. They cannot expose a plausible lie, such as a
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import Any, Final, TypeAlias, get_args
+from typing import Any, Final, get_args
 
 from msgspec.structs import astuple
 
@@ -14,14 +14,10 @@ from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.errors import MalformedMessageError
 from kvstore.kvd.raft.members import NOBODY, is_valid_group
 
-FromLeader: TypeAlias = (
-    raft.append | raft.heartbeat | raft.read_reply | raft.install_snapshot | raft.take_over
-)
-ToLeader: TypeAlias = (
-    raft.append_accepted | raft.heartbeat_reply | raft.append_rejected | raft.read_request
-)
-_Notice: TypeAlias = raft.term_notice | raft.commit_notice
-Message: TypeAlias = FromLeader | ToLeader | raft.vote_request | raft.vote_reply | _Notice
+FromLeader = raft.append | raft.heartbeat | raft.read_reply | raft.install_snapshot | raft.take_over
+ToLeader = raft.append_accepted | raft.heartbeat_reply | raft.append_rejected | raft.read_request
+_Notice = raft.term_notice | raft.commit_notice
+Message = FromLeader | ToLeader | raft.vote_request | raft.vote_reply | _Notice
 
 CLAIMS_LEADERSHIP: Final = (raft.append, raft.heartbeat, raft.install_snapshot)
 """The messages that make their receiver follow the sender."""

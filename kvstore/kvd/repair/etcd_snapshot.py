@@ -4,8 +4,6 @@ A snapshot is a database of go.etcd.io/bbolt: a B+tree of buckets, which are B+t
 page has a header of 16 bytes, followed by elements of 16 bytes in the order of their keys.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final

@@ -4,11 +4,9 @@ import asyncio
 import gc
 import resource
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from rpcgen_py.lowlevel import BACKLOG
-
-T = TypeVar("T")
 
 _GC_THRESHOLDS: Final = (50_000, 20, 100)
 """Thresholds of Python's garbage collector.
@@ -27,7 +25,7 @@ the event loop accepts a listener's whole backlog at once.
 """
 
 
-def run_in_loop(work: Coroutine[Any, Any, T]) -> T:
+def run_in_loop[T](work: Coroutine[Any, Any, T]) -> T:
     """Run `work` as the main task of this process, and return its result."""
     gc.freeze()  # the collector then skips the imported modules, which are never freed
     gc.enable()  # `kvd.entry_point` has disabled it

@@ -5,8 +5,6 @@ suspended terminal or a full pipe would otherwise block the node. Its peers woul
 dead, and it could not exit.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

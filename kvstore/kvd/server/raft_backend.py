@@ -1,7 +1,5 @@
 """A member of the built-in Raft cluster: its data directory, log, and peer connections."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -10,8 +10,6 @@ A local cluster (`kvctl cluster`) is a trial, and must not get the clients of a 
 stays out for good once it has seen another cluster's entry, and other nodes replace its entries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

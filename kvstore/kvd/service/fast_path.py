@@ -37,8 +37,6 @@ that is, before it has started. A round that is under way could confirm a leader
 replaced since, and the get would return an old value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from struct import Struct

@@ -264,7 +264,7 @@ async def ask_member(
         return None
     try:
         reply = await forwarder.query_member(node_id, spec, arg, seconds)
-    except (RpcError, XdrError):
+    except RpcError, XdrError:
         return None
     return reply if reply.result.code == kv.KV_OK else None
 

@@ -3,8 +3,6 @@
 Like the log, the counts belong to the process.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from enum import Enum

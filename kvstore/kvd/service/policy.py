@@ -18,8 +18,6 @@ rule with users or groups applies to Unix sockets only. docs/operations/auth-kv.
 field.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -548,8 +546,8 @@ def _tables(document: dict[str, Any], name: str) -> list[dict[str, Any]]:
     return tables
 
 
-_Element = TypeVar("_Element")
-_Set = Annotated[frozenset[_Element], Meta(min_length=1)]
+Element = TypeVar("Element")
+_Set = Annotated[frozenset[Element], Meta(min_length=1)]
 _Name = Annotated[str, Meta(min_length=1)]
 _Number = Annotated[int, Meta(ge=0, lt=1 << 32)]
 _Key = str | Base64

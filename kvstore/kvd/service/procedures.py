@@ -8,7 +8,7 @@ command's result to the reply. `KvService` needs no handler for it.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar, assert_never
+from typing import Any, Final, Protocol, TypeVar, assert_never
 
 from msgspec import Struct, msgpack
 
@@ -33,7 +33,7 @@ from kvstore.kvd.service.limits import Limit, record_reached
 from kvstore.kvd.service.policy import ALL_KEYS, Operation
 from rpcgen_py import Procedure
 
-Rights: TypeAlias = "Iterable[tuple[Operation, kv.kv_key_range | None]]"
+type Rights = Iterable[tuple[Operation, kv.kv_key_range | None]]
 """Pairs of an operation and the key range that it applies to, or None if it has no keys."""
 
 
@@ -52,13 +52,12 @@ class Outcome(Protocol):
 
 
 Args = TypeVar("Args", bound=Arguments)
-Result = TypeVar("Result", bound=Outcome)
+
 Reply = TypeVar("Reply", bound="Struct")
-Done = TypeVar("Done", bound="CommandResult")
 
 
 @dataclass(frozen=True, slots=True)
-class ChangeSpec(Generic[Args, Done, Result]):
+class ChangeSpec[Args: Arguments, Done: "CommandResult", Result: Outcome]:
     """The conversions between a write call and its log command.
 
     `command` creates the log command from the call's arguments. `result` creates the call's result
@@ -72,7 +71,7 @@ class ChangeSpec(Generic[Args, Done, Result]):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class ProcedureSpec(Generic[Args, Reply]):
+class ProcedureSpec[Args: Arguments, Reply: "Struct"]:
     """One procedure.
 
     `procedure` has its name and number, and packs its arguments and replies. `reply` creates the
@@ -89,10 +88,10 @@ class ProcedureSpec(Generic[Args, Reply]):
     change: ChangeSpec[Args, Any, Any] | None
 
 
-AnySpec: TypeAlias = ProcedureSpec[Any, Any]
+type AnySpec = ProcedureSpec[Any, Any]
 """Any row, for code that treats all procedures alike."""
 
-AnyChange: TypeAlias = ChangeSpec[Any, Any, Any]
+type AnyChange = ChangeSpec[Any, Any, Any]
 """The `change` of any row that has one."""
 
 
@@ -232,7 +231,7 @@ class _Procedure(Protocol[Args_contra, Reply_contra]):
     def pack_result(self, reply: Reply_contra, limit: int, /) -> bytes: ...
 
 
-def _row(
+def _row[Args: Arguments, Reply: Struct, Result: Outcome, Done: CommandResult](
     procedure: _Procedure[Args, Reply],
     reply: Callable[[kv.kv_reply_header, Result], Reply],
     error_result: Callable[[int, kv.kv_error], Result],

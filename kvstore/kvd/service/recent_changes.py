@@ -10,14 +10,12 @@ their parent: a connection into its host, and `app/users/7` into `app/users/`. S
 rows, however many callers and keys there are.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kvstore._generated import admin, kv
 from kvstore.kvd.engine.addresses import is_loopback
@@ -27,8 +25,6 @@ from kvstore.kvd.service.policy import caller_of
 from kvstore.kvd.service.procedures import PUT
 from kvstore.kvd.service.requests import Request
 from rpcgen_py import Identity
-
-T = TypeVar("T")
 
 MAX_CHANGES: Final = 1000
 """Maximum number of recorded changes. The share of a caller is then accurate to within 3%."""
@@ -160,7 +156,7 @@ def _caller_path(identity: Identity, host: str) -> tuple[str, ...]:
     return (name, f" at {host}", source) if name else (host, source)
 
 
-def _group_rows(
+def _group_rows[T](
     changes: Iterable[tuple[tuple[T, ...], int]],
 ) -> list[tuple[tuple[T, ...], list[int]]]:
     """Return the number of changes and their bytes by path, the largest number first.

@@ -3,8 +3,6 @@
 KV_STATUS and the metrics endpoint read the statistics here.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random

@@ -13,7 +13,7 @@ from functools import cache
 from itertools import starmap
 from operator import sub
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.hotcache.segments import unsupported_reason
@@ -48,7 +48,7 @@ _NO_FAILURES: Final = frozenset({kv.KV_OK, kv.KV_NOT_FOUND, kv.KV_NOT_LEADER})
 """Result codes that are not failures. With KV_NOT_LEADER, the client calls the leader."""
 
 
-MetricValue: TypeAlias = tuple[str, str, float]
+type MetricValue = tuple[str, str, float]
 """The name of a metric, its help text and its value."""
 
 _CACHE_COUNTERS: Final = {
@@ -331,7 +331,7 @@ def _traffic_between(first: _Sample, last: _Sample) -> RecentTraffic:
         if not any(count.buckets):
             continue
         first_count = first.counts[name]
-        buckets = list(starmap(sub, zip(count.buckets, first_count.buckets, strict=True)))
+        buckets = list(map(sub, count.buckets, first_count.buckets, strict=True))
         new_failures = count.failures - first_count.failures
         procedures[name.removeprefix("KV_").lower()] = _traffic(buckets, new_failures, seconds)
         if name not in NOT_COUNTED:

@@ -7,8 +7,6 @@ order. Subjects that differ in their order are different names, except within a 
 `CN=web+UID=7`.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Final

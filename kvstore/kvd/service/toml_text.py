@@ -1,7 +1,5 @@
 """TOML as operators write it, for policies and for the login to etcd."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from itertools import accumulate

@@ -6,7 +6,7 @@ after each reply, for the poll that continues at the reply's position.
 """
 
 from collections import Counter
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd.engine.errors import NodeError
@@ -25,7 +25,7 @@ KEEP_TIME: Final = 1.0
 RETRY_AFTER_MS: Final = 2000
 """Milliseconds after which a rejected caller should retry."""
 
-Place: TypeAlias = tuple[str | None, int, int]
+type Place = tuple[str | None, int, int]
 """A kept place: its caller, the number of watches it counts as, and a hash of the next poll."""
 
 

@@ -1,7 +1,5 @@
 """Storage errors, with one class for each way of handling them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -16,8 +16,6 @@ Damage that writes zeros leaves a hole, too. But the data directory records the 
 (`read_newest_batch`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
@@ -157,7 +155,7 @@ def segment_exists(vfs: Vfs, segment: Segment) -> bool:
     """Return False if a segment was deleted or replaced. Raises `OSError`."""
     try:
         return _read_header(vfs, segment.header.number, segment.path) == segment
-    except (StorageError, FileNotFoundError):
+    except StorageError, FileNotFoundError:
         return False
 
 

@@ -63,7 +63,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from struct import Struct
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -152,7 +152,7 @@ class SegmentHeader:
         return f"{self.number:016x}-{self.next_index:016x}.wal"
 
 
-NewRecord: TypeAlias = tuple[int, int, bytes]
+type NewRecord = tuple[int, int, bytes]
 """Kind, index and payload of a record to be written."""
 
 

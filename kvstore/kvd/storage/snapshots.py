@@ -21,8 +21,6 @@ are detected like damaged ones. Nothing follows the end marker. This module does
 content. The header keeps its layout in all future versions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress

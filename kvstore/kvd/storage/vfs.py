@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from _sunrpc_stdlib.directories import sync_directory
 
@@ -220,12 +220,11 @@ class OsVfs:
         return status.f_favail if status.f_files else sys.maxsize  # some file systems have no limit
 
 
-_Result = TypeVar("_Result")
 _MAX_ATTEMPTS: Final = 10
 """`rm -r` passes each file and directory once, so it can interrupt only a few attempts."""
 
 
-def repeat_if_deleted(write: Callable[[], _Result]) -> _Result:
+def repeat_if_deleted[Result](write: Callable[[], Result]) -> Result:
     """Call `write` again if it fails because its files are deleted while it works on them.
 
     A node whose files were deleted must not fail, because only its memory still has their data.

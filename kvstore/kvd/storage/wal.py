@@ -1,7 +1,5 @@
 """The write-ahead log. Appended entries and hard states are on disk when the call returns."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress

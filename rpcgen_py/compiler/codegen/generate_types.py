@@ -1,7 +1,5 @@
 """The generator for types: constants, enums, structs, arms of unions, and aliases."""
 
-from __future__ import annotations
-
 import builtins
 import re
 from collections.abc import Iterable

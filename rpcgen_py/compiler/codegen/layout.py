@@ -8,7 +8,7 @@ itself is a linked list. Its nodes are encoded one after the other, and read in 
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from rpcgen_py.compiler import ir
 
@@ -30,9 +30,9 @@ _MAX_ELEMENT_WEIGHT: Final = 16
 _INFINITE_SIZE: Final = 1 << 40
 """The minimum size assigned to a type that always contains itself, and so has no finite value."""
 
-Composite: TypeAlias = ir.Struct | ir.Union
+type Composite = ir.Struct | ir.Union
 
-ResolvedType: TypeAlias = ir.UnnamedType | ir.CharArray | ir.Enum | Composite | ir.External
+type ResolvedType = ir.UnnamedType | ir.CharArray | ir.Enum | Composite | ir.External
 """A type that is neither a typedef nor a reference to another type."""
 
 

@@ -7,8 +7,6 @@ Only whitespace, redundant parentheses and trailing commas are added, so the syn
 changes. The rules cover the statements that the generators write, not all of Python.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from typing import Final

@@ -7,8 +7,6 @@ A `%#define` can also contain C's `sizeof`. Its value is not computed for types 
 `long` or a `quadruple`, whose sizes depend on the machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple

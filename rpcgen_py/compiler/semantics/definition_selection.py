@@ -1,7 +1,5 @@
 """The selection of definitions to generate, for `--only` and `--inline`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import compress

@@ -5,7 +5,7 @@ The analysis uses a graph with an edge from each definition to every type that i
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.diagnostics import Report
@@ -19,9 +19,9 @@ Generated code, and the tools that read it, need a call for each level. The deep
 has 15 levels.
 """
 
-_Key: TypeAlias = tuple[str, str]
-_Graph: TypeAlias = dict[_Key, tuple[_Key, ...]]
-_Positions: TypeAlias = "Mapping[tuple[str, ...], Position]"
+type _Key = tuple[str, str]
+type _Graph = dict[_Key, tuple[_Key, ...]]
+type _Positions = Mapping[tuple[str, ...], Position]
 
 
 class Graph:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.semantics.constants import Constants
@@ -11,8 +11,7 @@ from rpcgen_py.compiler.semantics.symbols import ADVICE_TO_SCOPE, Symbol, Table
 from rpcgen_py.compiler.syntax import ast
 from rpcgen_py.compiler.syntax.modules import ModuleSource
 
-_NamedPart: TypeAlias = ast.Declaration | ast.Version | ast.Procedure
-_NumberedT = TypeVar("_NumberedT", ast.Version, ast.Procedure)
+type _NamedPart = ast.Declaration | ast.Version | ast.Procedure
 
 
 class ResolvedModule:
@@ -199,13 +198,13 @@ class ModuleResolver:
                 )
         return tuple(procedures)
 
-    def _resolve_numbers(
-        self, kind: str, parts: Sequence[_NumberedT], namespace: tuple[str, ...]
-    ) -> list[tuple[_NumberedT, int]]:
+    def _resolve_numbers[NumberedT: (ast.Version, ast.Procedure)](
+        self, kind: str, parts: Sequence[NumberedT], namespace: tuple[str, ...]
+    ) -> list[tuple[NumberedT, int]]:
         """Return each part with its number. Reports duplicate names and numbers."""
         self._check_unique(kind, parts)
         numbers: dict[int, str] = {}
-        numbered_parts: list[tuple[_NumberedT, int]] = []
+        numbered_parts: list[tuple[NumberedT, int]] = []
         for part in parts:
             number = self.types.evaluate_number(part.number, namespace)
             if number in numbers:
@@ -339,7 +338,7 @@ def _apply_shape(element: ir.Type, shape: ast.Shape, size: int | None) -> ir.Typ
             return ir.Array(element, size)
 
 
-_Switch: TypeAlias = ir.Integer | ir.Bool | Symbol
+type _Switch = ir.Integer | ir.Bool | Symbol
 """The type of a discriminant after following typedefs. An enum is represented by its symbol."""
 
 _WORD_BITS: Final = 32

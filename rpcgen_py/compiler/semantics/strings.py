@@ -5,8 +5,6 @@ accepted only if arbitrary bytes survive a round trip. That excludes encodings w
 for one character, such as cp932, and stateful ones, such as ISO-2022-JP.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 from dataclasses import replace

@@ -1,9 +1,7 @@
 """The syntax tree that the parser builds from a file. Names are not resolved yet."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.source import Position
@@ -68,7 +66,7 @@ class SizeOf:
     position: Position
 
 
-Expression: TypeAlias = Name | Number | Unary | Binary | SizeOf
+Expression = Name | Number | Unary | Binary | SizeOf
 
 # --------------------------------------------------------------------------- types
 
@@ -93,10 +91,10 @@ class Bytes:
     position: Position
 
 
-Specifier: TypeAlias = "BuiltinType | Bytes | Name | Enum | Struct | Union"
+type Specifier = BuiltinType | Bytes | Name | Enum | Struct | Union
 """The type before the name in a declaration."""
 
-Shape: TypeAlias = Literal["plain", "optional", "fixed", "variable"]
+type Shape = Literal["plain", "optional", "fixed", "variable"]
 """The form of the name in a declaration: `x`, `*x`, `x[size]` or `x<size>`."""
 
 
@@ -244,7 +242,7 @@ class Program:
     doc: str = ""
 
 
-Body: TypeAlias = Enum | Struct | Union
+Body = Enum | Struct | Union
 """A type that can be defined inside a declaration."""
 
-Definition: TypeAlias = Const | Body | Typedef | Program
+type Definition = Const | Body | Typedef | Program

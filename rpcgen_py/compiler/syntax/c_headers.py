@@ -5,8 +5,6 @@ module reads the same headers, from the -I directories. It skips values with a c
 those that a missing header or gcc's version could change. Users can set these constants with -D.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sysconfig
@@ -395,5 +393,5 @@ def _evaluate(text: str, members: Mapping[str, int | None], position: Position) 
     expression = parse_c_expression(text, position)
     try:
         return None if expression is None else evaluate_in_c(expression, lookup)
-    except (EvaluationError, KeyError):
+    except EvaluationError, KeyError:
         return None

@@ -4,8 +4,6 @@ It replaces the evaluator of pcpp, which differs from C in division, unsigned nu
 and nested `?:`.
 """
 
-from __future__ import annotations
-
 import codecs
 import operator
 import re

@@ -6,8 +6,6 @@ module supports C's arithmetic, with integers of up to `MAX_BITS`.
 The docstrings of parsing functions are rules of the grammar, as in the module `parser`.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Iterator, Sequence

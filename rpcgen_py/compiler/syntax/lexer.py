@@ -6,14 +6,14 @@ The parser reads the tokens through a `Cursor`, which can skip a definition afte
 import re
 from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from _sunrpc_stdlib.pickling import PicklableError
 from _sunrpc_stdlib.text_files import STRAY, STRAY_PROBLEM
 from rpcgen_py.compiler.diagnostics import Report
 from rpcgen_py.compiler.source import PercentLines, Position, RawToken
 
-Kind: TypeAlias = Literal["word", "number", "string", "character", "sizeof", "punctuator", "end"]
+type Kind = Literal["word", "number", "string", "character", "sizeof", "punctuator", "end"]
 
 MAX_DIGITS: Final = 100
 """Maximum number of digits in a number. A 128-bit integer needs 39."""

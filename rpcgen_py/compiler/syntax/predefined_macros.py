@@ -1,7 +1,5 @@
 """The macros that gcc and its preprocessor define on 64-bit Linux before they read a file."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 from functools import cache

@@ -1,7 +1,5 @@
 """Replay detection for RPCSEC_GSS, whose calls have sequence numbers."""
 
-from __future__ import annotations
-
 
 class SequenceWindow:
     """The sequence numbers received in one security context (RFC 2203 §5.3.3.1).

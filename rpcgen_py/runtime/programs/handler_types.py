@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
     from concurrent.futures import Future
-    from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, overload
+    from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
     P = ParamSpec("P")
     R_co = TypeVar("R_co", covariant=True)
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
         def set_result(self, result: object) -> None: ...
         def abandon(self) -> None: ...
 
-    _Outcome: TypeAlias = R_co | Awaitable[R_co] | Future[R_co] | _DeferredReply
+    type _Outcome[R_co] = R_co | Awaitable[R_co] | Future[R_co] | _DeferredReply
 
     class _BoundMethod(Protocol[P, R_co]):
         """A bound method. Calls use the first signature, and overrides must fit both.

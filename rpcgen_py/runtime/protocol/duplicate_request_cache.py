@@ -14,8 +14,6 @@ use a new socket for each call, and then one of that host's sockets. If no host 
 the chosen host's sockets, their replies leave in order of age, whatever their size.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict
 from enum import Enum
 from typing import Final

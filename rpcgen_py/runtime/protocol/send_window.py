@@ -13,8 +13,6 @@ round trip. So the window counts only the calls that are probably still in the s
 - A reply that overtakes others shows that the server runs that many calls at once.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

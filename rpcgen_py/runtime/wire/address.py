@@ -8,8 +8,6 @@ names the interface: `[fe80::1%eth0]:9001`, or `%25eth0` as in a URL (RFC 6874).
 A client also takes several addresses, as a list or with commas (`split_addresses`).
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Sequence

@@ -15,8 +15,6 @@ and recognize these common messages themselves. This module handles all others, 
 generated from rpc_msg.x.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rpcgen_py.runtime._generated.rpc_msg import (

@@ -3,8 +3,6 @@
 They are separate from `message`, which loads codecs for rare headers that most clients never need.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 CALL: Final = 0

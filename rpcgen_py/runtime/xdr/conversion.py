@@ -87,7 +87,7 @@ def to_chars(value: Any, size: int, encoding: str = "utf-8") -> bytes:
         return chars_to_bytes(value, encoding).ljust(size, b"\0")
     except UnicodeEncodeError as error:
         raise XdrError(unencodable(error, encoding)) from None
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise XdrError(describe_mismatch("bytes or a str", value)) from None
 
 

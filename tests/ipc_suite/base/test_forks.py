@@ -1,7 +1,5 @@
 """Forking at awkward moments, and cross-process waits on futexes."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import resource

@@ -1,7 +1,5 @@
 """Named objects: the first user creates one, and it is removed however the last user exits."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -8,8 +8,6 @@ instructions of ARMv8.1 and once on one without. A store-release must come befor
 tests/kvstore/hotcache/test_litmus.py shows that this pair is enough.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import subprocess

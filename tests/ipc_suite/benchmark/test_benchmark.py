@@ -1,7 +1,5 @@
 """The benchmark, which measures every mechanism and detects wrong results."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Client processes for the tests of channels, and the messages that they send."""
 
-from __future__ import annotations
-
 import subprocess
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """The commands built on channels, as a user runs them."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import signal

@@ -1,7 +1,5 @@
 """System V queues between processes that cannot see each other."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

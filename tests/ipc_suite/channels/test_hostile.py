@@ -1,7 +1,5 @@
 """Stray data and misbehaving clients, which must not disturb a server's other clients."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

@@ -1,7 +1,5 @@
 """Ends that are shared by threads, tasks or forked children, or interrupted by signal handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
@@ -59,7 +57,7 @@ def interrupt(work: Callable[[], object], step: int, error: type[BaseException])
     hook, sys.unraisablehook = sys.unraisablehook, lambda _: None
     try:
         return run_with_breakpoint(work, step, handle_signal, code=CODE, kind="handler")[1]
-    except (error, ClosedError):
+    except error, ClosedError:
         return True
     finally:
         sys.unraisablehook = hook

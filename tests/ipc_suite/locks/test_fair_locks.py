@@ -1,7 +1,5 @@
 """Fair reader-writer locks and semaphores, which recover from dead holders."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

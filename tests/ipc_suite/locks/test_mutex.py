@@ -1,7 +1,5 @@
 """Mutexes and conditions shared across threads and processes, some of which are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import runpy

@@ -1,7 +1,5 @@
 """`async with` on locks and semaphores, with many tasks in one thread."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os
@@ -88,7 +86,7 @@ async def test_tasks_release_their_own_permits(name: str) -> None:
 
 
 async def test_generator_that_another_task_closes_releases_its_permit(name: str) -> None:
-    async def stream() -> AsyncGenerator[int, None]:
+    async def stream() -> AsyncGenerator[int]:
         async with pool as permit:
             yield permit.number
 

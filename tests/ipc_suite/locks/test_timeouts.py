@@ -1,7 +1,5 @@
 """All locks read a timeout alike, also if it is negative, infinite or not a number."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The commands that measure and use shared memory, as a user runs them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

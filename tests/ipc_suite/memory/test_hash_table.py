@@ -1,7 +1,5 @@
 """Hash tables and segments in shared memory, also while processes are killed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The permissions of a mapped database after it grows, checked with access(2)."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

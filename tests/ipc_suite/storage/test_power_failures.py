@@ -1,7 +1,5 @@
 """Power failures, staged by mixing the versions that each block of a file has had since a sync."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Both client libraries behind the blocking interface, so that each test is written once."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """Fixtures: an in-memory cluster, a real one, and both client libraries."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A driver without sockets for the client's calls, whose outcomes a test scripts."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field

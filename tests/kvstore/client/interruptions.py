@@ -1,7 +1,5 @@
 """Settings of the tests that interrupt the client at each step."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import settings
 

@@ -1,7 +1,5 @@
 """A node's hot keys in shared memory, written by the test."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

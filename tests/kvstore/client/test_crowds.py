@@ -3,8 +3,6 @@
 Each case is the work of one caller. `test_call_queues` checks the order of the calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

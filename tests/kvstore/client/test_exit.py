@@ -1,7 +1,5 @@
 """Programs that still use a store while Python shuts down, when no other thread runs any more."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """One host name for all nodes, in Python. For the rules of all clients, see contract/clients."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

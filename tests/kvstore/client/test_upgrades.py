@@ -3,8 +3,6 @@
 They also look up a missing attribute, since that makes the client search for a suggestion.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.kvstore.client.fake_cluster import Cluster

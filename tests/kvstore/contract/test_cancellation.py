@@ -4,8 +4,6 @@ Afterwards, the keys must all have their old values or all have their new ones. 
 returned, or its error says that nothing was changed, only one of these is allowed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

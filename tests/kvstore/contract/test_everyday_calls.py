@@ -1,7 +1,5 @@
 """The short forms of transactions: `if_revision` and `get_many`."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import nullcontext

@@ -4,8 +4,6 @@ All tests share one store, so each prefixes its keys with the `name` fixture: th
 followed by a slash.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """A host for tests that create segments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Real segments under a cluster id that no other test uses, and checks for leaks."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager

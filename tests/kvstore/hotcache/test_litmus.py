@@ -8,8 +8,6 @@ checksums, and assume that sending and receiving a message orders nothing.
     ~record=1   writes plain bytes     ~record?1   reads plain bytes
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A fake kv server that returns scripted replies and records the calls."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

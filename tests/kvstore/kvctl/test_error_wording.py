@@ -4,8 +4,6 @@ Each case runs against the real service and state machine, with the nodes' own m
 nonsense, and with a text that is made to mislead. The results may differ only in that text.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

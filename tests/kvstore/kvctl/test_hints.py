@@ -1,7 +1,5 @@
 """Hints for users who look for keys with a pattern or a directory, or name only a port."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The client takes over from the shortcut of `kvctl put` or `del`, and writes at most once."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

@@ -1,7 +1,5 @@
 """kvctl in scripts and shells: running a command on each change, expiring keys, and completion."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

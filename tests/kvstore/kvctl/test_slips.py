@@ -1,7 +1,5 @@
 """Slips that must not lose data: missing input, unset variables, wrong files and directories."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A kvd with faulty RAM: it corrupts the last byte of every value written to `CORRUPTED_KEY`."""
 
-from __future__ import annotations
-
 import sys
 
 import msgspec

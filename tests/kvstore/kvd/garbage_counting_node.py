@@ -4,8 +4,6 @@ Then it prints a line with the types of all unreachable objects. While its data 
 `FULL`, its disk has no free space beyond one segment of the log.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import signal

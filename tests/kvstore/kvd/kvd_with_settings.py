@@ -1,7 +1,5 @@
 """A kvd that accepts settings that have no command-line option."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

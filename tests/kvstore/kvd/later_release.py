@@ -4,8 +4,6 @@ Its feature level adds a checksum to each entry, and a new command: a put whose 
 `append/` appends to the value.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 import zlib

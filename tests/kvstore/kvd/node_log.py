@@ -1,7 +1,5 @@
 """The Raft log of a running node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvstore.kvd._generated import command as commands

@@ -1,7 +1,5 @@
 """Shorthand constructors for the records in raft.x, with defaults for most fields."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -30,7 +28,9 @@ def member_change(kind: int, node: int, context: bytes = b"") -> raft.conf_chang
     return raft.conf_change(kind, node, context)
 
 
-def message(kind: type[Kind], to: int = 1, from_: int = 2, *, term: int = 1, **fields: Any) -> Kind:
+def message[Kind: Message](
+    kind: type[Kind], to: int = 1, from_: int = 2, *, term: int = 1, **fields: Any
+) -> Kind:
     """Return a message whose other fields are 0, false or empty."""
     zeros = {name: _DEFAULTS.get(name, 0) for name in kind.__struct_fields__[3:]}
     create: Callable[..., Kind] = kind

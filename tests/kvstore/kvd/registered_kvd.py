@@ -1,7 +1,5 @@
 """A node that registers with rpcbind, and the entries that it makes there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import ClassVar
 

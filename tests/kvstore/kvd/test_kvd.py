@@ -1,7 +1,5 @@
 """Starting and stopping kvd as a user does, on hosts with and without rpcbind."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Calls of CALC_V1.ADD and their replies, built by hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.rpcgen_py.runtime.wire import messages

@@ -1,7 +1,5 @@
 """The recorder of `rpcgen-py trace`, and Kerberos-protected messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fixtures that run rpcgen-py command lines as a user would type them."""
 
-from __future__ import annotations
-
 import io
 import shlex
 import signal

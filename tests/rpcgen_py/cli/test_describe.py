@@ -1,7 +1,5 @@
 """`rpcgen-py list` and `describe`: text that other commands accept, and JSON as documented."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`rpcgen-py diff`: output, options, exit codes, and git revisions."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Running the commands with `python -m`, for hosts where their scripts are not on the PATH."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

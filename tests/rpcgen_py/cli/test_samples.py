@@ -1,7 +1,5 @@
 """`rpcgen-py compile -a`, `-Ss` and `-Sc`: the sample server and client."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

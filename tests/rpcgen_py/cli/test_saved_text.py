@@ -1,7 +1,5 @@
 """Input of `rpcgen-py` as editors and shells save it, and input that is far too large."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`rpcgen-py services` and `ping` on hosts with different portmappers."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`rpcgen-py trace` between real programs: forwarding, output and exit codes."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

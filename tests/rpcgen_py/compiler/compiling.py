@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from rpcgen_py.compiler import ir
 from rpcgen_py.compiler.codegen.generate_module import generate
@@ -189,8 +189,6 @@ PAGE = Path(__file__).parents[3] / "docs/rpc/mapping.md"
 FIRST_COLUMN_HEADERS = {"in the `.x`", "in the header", "name"}
 """The header of the first column of each table in docs/rpc/mapping.md."""
 
-Test = TypeVar("Test", bound="Callable[..., None]")
-
 
 def documented_rows() -> list[str]:
     """Return the first cell of each row of the page, or the second if the first is empty."""
@@ -202,7 +200,7 @@ def documented_rows() -> list[str]:
     return rows
 
 
-def covers_mapping_rows(*_rows: str) -> Callable[[Test], Test]:
+def covers_mapping_rows[Test: Callable[..., None]](*_rows: str) -> Callable[[Test], Test]:
     """Mark a test as the one that covers these rows of docs/rpc/mapping.md.
 
     `test_every_documented_row_has_a_test` reads the marks from the source.

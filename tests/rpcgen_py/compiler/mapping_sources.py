@@ -1,7 +1,5 @@
 """`.x` sources with the constructs of docs/rpc/mapping.md."""
 
-from __future__ import annotations
-
 TYPES = """
 const MOST = 3;
 const HUGE = 0x123456789abcdef0123456789;

@@ -5,8 +5,6 @@ that ends with `(--scoped-enums)` sets this option. After an intended change, ru
 REWRITE_EXAMPLES=1 to update the expected messages. Review them before you commit.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass, replace

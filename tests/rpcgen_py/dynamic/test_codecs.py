@@ -1,7 +1,5 @@
 """Conversion of all kinds of values to XDR and JSON (docs/rpc/json.md), and lookup by name."""
 
-from __future__ import annotations
-
 import json
 import math
 import struct

@@ -3,8 +3,6 @@
 Each test starts with fresh log rate limits, and may be a coroutine.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from functools import partial

@@ -5,8 +5,6 @@ thread only has to enter the host's namespace while it connects. A test therefor
 process on the host.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The text of errors, peers and addresses, and whether a failed call may have been executed."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 

@@ -1,7 +1,5 @@
 """Clients that try to flood a server's log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

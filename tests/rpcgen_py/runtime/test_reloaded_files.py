@@ -1,7 +1,5 @@
 """Certificates and keys are loaded as soon as whatever prevented it is over."""
 
-from __future__ import annotations
-
 import errno
 import os
 import time

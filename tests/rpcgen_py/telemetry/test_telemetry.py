@@ -1,7 +1,5 @@
 """The hooks for traces, logs and metrics of calls."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging

@@ -1,7 +1,5 @@
 """Calls and replies in tshark, in all packet layouts, including invalid messages."""
 
-from __future__ import annotations
-
 import re
 import struct
 from pathlib import Path

@@ -11,7 +11,7 @@ import asyncio
 import operator
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -26,7 +26,7 @@ from tests.simulation.programs.virtual_rpc import LARGE_RANGE, ClientHost
 if TYPE_CHECKING:
     from tests.simulation.programs.cluster import Programs
 
-Program: TypeAlias = Callable[["Application"], Awaitable[None]]
+type Program = Callable[["Application"], Awaitable[None]]
 
 KEYS = (b"k/a", b"k/b/1", b"k/b/2", b"k/b0", b"k/c", b"k/d/1")
 """The keys that all applications share. Other keys belong to one run of one program."""

@@ -1,7 +1,5 @@
 """A simulated cluster whose clients are programs, and the scenarios of its runs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Programs that use leases, locks, elections and registrations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,18 +3,14 @@
 It needs only one private part of asyncio: `_set_running_loop`, which all third-party loops use.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
 from math import ceil
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.simulation.world import SECOND, Events
-
-T = TypeVar("T")
 
 _TURN_TIME = 1000
 """Nanoseconds between two turns of a loop, so that time passes even if a task never waits."""
@@ -78,7 +74,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     ) -> Any:
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
-    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
+    def create_task[T](self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         task = super().create_task(coro, **options)
         self.tasks[task] = None
         task.add_done_callback(self.tasks.pop)
@@ -89,7 +85,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         if "exception" in context and not self._is_shutting_down:
             self._events.after(0, _raise, context["exception"])
 
-    def run(self, callback: Callable[..., T], *arguments: Any) -> T:
+    def run[T](self, callback: Callable[..., T], *arguments: Any) -> T:
         """Call a function while this is the running loop."""
         previous = asyncio._get_running_loop()  # noqa: SLF001
         asyncio._set_running_loop(self)  # noqa: SLF001

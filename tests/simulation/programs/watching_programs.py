@@ -1,7 +1,5 @@
 """Programs that watch keys or leaders. Once the faults have ended, they must catch up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Temporary certificate authorities and certificates, made with the openssl command."""
 
-from __future__ import annotations
-
 import atexit
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A host name with several loopback addresses, for this process."""
 
-from __future__ import annotations
-
 import _socket
 import socket
 from collections.abc import Callable, Sequence

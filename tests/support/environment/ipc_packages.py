@@ -1,7 +1,5 @@
 """Skips for tests that need `posix_ipc` or `sysv_ipc`, which lack wheels for the newest Pythons."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 import pytest

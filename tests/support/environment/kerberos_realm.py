@@ -1,7 +1,5 @@
 """A temporary Kerberos realm, set up by docs/rpc/realm.sh, for this process and its children."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

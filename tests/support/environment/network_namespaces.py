@@ -5,8 +5,6 @@ own host. A `PrivateHost` has its own Linux namespaces: a network with only the 
 no IPC objects, and an empty /run and /dev/shm. They vanish with the process that holds them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """TCP and UDP ports for the servers that tests start."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -1,7 +1,5 @@
 """The product's packages, and a copy of the files that they are built from."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -5,8 +5,6 @@ asynchronous context manager, it is entered in that loop, and the test gets the 
 yields. This lets fixtures start servers in the test's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """The option --file-durations, with which `.ci/run` finds the slowest files of all its runs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from pathlib import Path
 

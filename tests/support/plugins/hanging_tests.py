@@ -9,8 +9,6 @@ Tests use SIGALRM themselves, a thread makes Python warn of each fork, and both 
 watching a test as soon as it has failed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import math

@@ -10,8 +10,6 @@ output to `scan_output`. The log of a node that several tests share is read when
 tracebacks fail the teardown of the last of them.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Generator

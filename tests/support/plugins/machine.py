@@ -10,8 +10,6 @@ Ask for the right, never for the user id: in a container, root may do little mor
 A test that runs another program skips if `shutil.which` does not find it.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import math
@@ -187,7 +185,7 @@ def _names_socket_owners() -> bool:
             # Ask for all listening TCP sockets of IPv4. NLMSG_DONE carries an error if it cannot.
             kernel.send(struct.pack("=IHH8xBB2xI48x", 72, 20, 0x301, socket.AF_INET, 6, 1 << 10))
             kind, code = struct.unpack_from("=4xH10xi", kernel.recv(1 << 16))
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
     return bool(kind == 20 or code == 0)
 

@@ -1,7 +1,5 @@
 """Counts of the operations that tests have checked. pytest prints them at the end of each run."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Generator

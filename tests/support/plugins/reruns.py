@@ -5,8 +5,6 @@ process, where it fails again if an earlier test has left the state that broke i
 has the delay and the limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import pytest

@@ -6,8 +6,6 @@ pytest FILE             every test in that file
 pytest --slow           every test
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

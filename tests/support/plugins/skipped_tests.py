@@ -1,7 +1,5 @@
 """The report of skipped tests, and the option --accepted-skips."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -5,8 +5,6 @@ suits long tests. For the quick ones, collecting eight times over would take a s
 there, each worker collects and runs only its own share of the files.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Generator, Iterator
 from contextlib import suppress

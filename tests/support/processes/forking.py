@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import pytest
 
-Fork: TypeAlias = Callable[[], int]
+type Fork = Callable[[], int]
 
 
 def _other_threads() -> list[str]:

@@ -1,7 +1,5 @@
 """etcd's API as JSON over HTTP: paths, bodies and errors as in etcd's own gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

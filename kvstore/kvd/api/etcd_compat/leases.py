@@ -1,7 +1,5 @@
 """The calls of etcd's API for leases."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from functools import partial

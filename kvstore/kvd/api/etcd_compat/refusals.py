@@ -1,7 +1,5 @@
 """The calls of etcd's API that the store does not offer, and what to use instead."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.kvd.api.etcd_compat.translation import ApiError, GrpcCode

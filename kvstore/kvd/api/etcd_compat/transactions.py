@@ -5,12 +5,10 @@ decides which operations run, and runs them on condition that the keys have not 
 transaction is atomic, too.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
-from typing import Final, NamedTuple, TypeAlias, cast
+from typing import Final, NamedTuple, cast
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
@@ -38,7 +36,7 @@ from kvstore.kvd.service.policy import Operation
 from kvstore.kvd.service.procedures import txn_rights
 from kvstore.kvd.service.requests import to_kv_error
 
-_Part: TypeAlias = "kv.kv_compare | kv.kv_operation"
+type _Part = kv.kv_compare | kv.kv_operation
 
 _ATTEMPTS: Final = 100
 """Maximum attempts at a nested transaction if other clients keep changing the compared keys."""

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Sequence
 from enum import IntEnum
 from operator import eq, gt, lt, ne
-from typing import Any, Final, NamedTuple, TypeVar, assert_never
+from typing import Any, Final, NamedTuple, assert_never
 
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
@@ -132,10 +132,7 @@ _SORTS: Final = (
 )
 
 
-T = TypeVar("T")
-
-
-def _entry(table: Sequence[T], number: int) -> T:
+def _entry[T](table: Sequence[T], number: int) -> T:
     """Return the entry for an enum value. Raises `ApiError` if etcd has no such value."""
     if not 0 <= number < len(table):
         raise ApiError(GrpcCode.INVALID_ARGUMENT, f"etcdserver: unknown enum value {number}")

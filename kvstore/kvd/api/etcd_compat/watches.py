@@ -12,8 +12,6 @@ stream reads the history for it as fast as the client takes it. Clients rely on 
 - A time without a leader is a problem only if the client has sent `hasleader`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator

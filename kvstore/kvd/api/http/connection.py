@@ -7,8 +7,6 @@ Connections take turns in round-robin order and share one time budget per iterat
 loop, so that clients can't starve each other or the rest of the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

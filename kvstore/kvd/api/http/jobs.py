@@ -7,8 +7,6 @@ A job can await futures and anything built on them, and yields to other jobs wit
 `asyncio.sleep(0)`. Because there is no current task, `asyncio.timeout` raises RuntimeError.
 """
 
-from __future__ import annotations
-
 from asyncio import CancelledError, Future
 from collections.abc import Callable, Coroutine
 from typing import Any

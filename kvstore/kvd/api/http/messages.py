@@ -1,7 +1,5 @@
 """Responses, header parsing and size limits, shared by HTTP/1.1 and HTTP/2."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import chain
 from typing import Final, NamedTuple

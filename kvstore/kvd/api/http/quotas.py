@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvstore.kvd.api.http.memory_queue import MemoryQueue
 from rpcgen_py import Peer, rate_limited_logger
@@ -37,7 +37,7 @@ RESERVED_CONNECTIONS: Final = 128
 Without this reserve, each new connection would evict the previous one before it could log in.
 """
 
-_Group: TypeAlias = "dict[ConnectionQuota, None]"
+type _Group = dict[ConnectionQuota, None]
 
 
 class ServerQuotas:

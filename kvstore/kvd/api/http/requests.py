@@ -1,12 +1,10 @@
 """The lifecycle of a request, from its headers to the last byte of its response."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from kvstore.kvd.api.http.jobs import Job
 from kvstore.kvd.api.http.messages import WINDOW, HttpError, HttpResponse, text_response
@@ -38,7 +36,7 @@ _STREAM_SIZE: Final = 8192
 Admitted streams are exempt, because a client may legitimately open one for every watch.
 """
 
-Handler: TypeAlias = "Callable[[HttpRequest], Coroutine[Any, Any, HttpResponse]]"
+type Handler = Callable[[HttpRequest], Coroutine[Any, Any, HttpResponse]]
 
 
 class Framing(Protocol):

@@ -1,7 +1,5 @@
 """Connections to etcd: their certificates, and what the errors of the HTTP library mean."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from pathlib import Path

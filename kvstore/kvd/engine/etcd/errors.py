@@ -6,8 +6,6 @@ counts as not executed only if etcd returns it before it proposes the call, or i
 it. tests/kvstore/kvd/engine/etcd/test_errors.py lists those that our calls can get.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore._generated import kv

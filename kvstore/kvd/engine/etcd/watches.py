@@ -4,8 +4,6 @@ If a poll needs older revisions, it opens another feed. For each new watch, etcd
 revisions, so that feed stays open, and reads on whenever a poll has taken all its events.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

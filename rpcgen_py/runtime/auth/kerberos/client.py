@@ -93,7 +93,7 @@ class GssSession:
     def max_pending(self) -> int:
         return _INITIAL_MAX_PENDING if self._context is None else self._context.window
 
-    def establish(self) -> Generator[CallProtection, bytes, None]:
+    def establish(self) -> Generator[CallProtection, bytes]:
         old_context = self._context
         try:
             self._context = yield from self._new_context()

@@ -4,8 +4,6 @@ Every call packs and unpacks several small structures. The handwritten code here
 as the codecs generated from rpcsec_gss.x.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

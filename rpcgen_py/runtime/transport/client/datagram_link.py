@@ -11,7 +11,7 @@ import socket
 from contextlib import suppress
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import WeakMethod
 
 from rpcgen_py.runtime.errors import (
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.transport.client.server_address import ServerAddress
     from rpcgen_py.runtime.transport.sockets.system import AddrInfo
-
-R = TypeVar("R")
 
 
 RECEIVE_SIZE: Final = 65536
@@ -95,7 +93,7 @@ class DatagramLink:
         """Return about how many small calls may start now."""
         return min(self._core.max_pending - len(self._core.pending), self._window.room())
 
-    def start_call(self, procedure: Procedure[..., R], args: bytes) -> PendingCall[R]:
+    def start_call[R](self, procedure: Procedure[..., R], args: bytes) -> PendingCall[R]:
         """Send a call and register it. Raises `NotSentError`."""
         pending = self._core.new_call(procedure, args)
         self.transmit(pending.message)

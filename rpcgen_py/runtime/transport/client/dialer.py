@@ -14,7 +14,7 @@ import os
 from contextlib import contextmanager, suppress
 from copy import copy
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from rpcgen_py.runtime.errors import (
     BadReplyError,
@@ -41,9 +41,8 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.transport.client.options import ClientSettings
     from rpcgen_py.runtime.wire.address import Address
 
-R = TypeVar("R")
 
-Step: TypeAlias = "Callable[[float], Coroutine[Any, Any, None]]"
+type Step = Callable[[float], Coroutine[Any, Any, None]]
 """A step that a connection takes itself. It gets its deadline."""
 
 _MIN_PAUSE: Final = 0.1
@@ -85,7 +84,7 @@ def is_temporary(error: BaseException) -> bool:
     return isinstance(error, ConnectError | ProgramNotRegisteredError) and not is_final
 
 
-async def keep_trying(attempt: Callable[[], Awaitable[R]], deadline: float, waiter: Waiter) -> R:
+async def keep_trying[R](attempt: Callable[[], Awaitable[R]], deadline: float, waiter: Waiter) -> R:
     """Return the result of `attempt`. Repeat it until `deadline` while the server is not ready."""
     backoff, problems = Backoff(), list[RpcError]()
     try:

@@ -1,7 +1,5 @@
 """When a link checks on a silent server, and when it gives up. No I/O."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

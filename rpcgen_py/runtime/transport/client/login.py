@@ -103,7 +103,7 @@ class Login:
 
 
 def next_establishing_call(
-    steps: Generator[CallProtection, bytes, None], result: bytes | RpcError | None
+    steps: Generator[CallProtection, bytes], result: bytes | RpcError | None
 ) -> CallProtection | None:
     """Return the next call of `ClientSession.establish`, or None once it has finished.
 

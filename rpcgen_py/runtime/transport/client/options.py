@@ -11,7 +11,6 @@ from typing import (
     Final,
     Literal,
     NamedTuple,
-    TypeAlias,
     TypedDict,
     Unpack,
     cast,
@@ -43,7 +42,7 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.tls.session import TlsContexts
 
 
-Tls: TypeAlias = "TlsOptions | TlsContexts | bool | Literal['required', 'preferred']"
+type Tls = TlsOptions | TlsContexts | bool | Literal["required", "preferred"]
 """The type of the `tls` option. True means "required"."""
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from math import inf
 from time import monotonic
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from _sunrpc_stdlib.socket_owners import SHORTAGE_ERRORS
@@ -84,10 +84,7 @@ class EvictableConnection(Protocol):
         """Return `IdlePolicy.eviction_time`, or 0 while the connection is in use."""
 
 
-C = TypeVar("C", bound=EvictableConnection)
-
-
-class IdleEvictor(Generic[C]):
+class IdleEvictor[C: EvictableConnection]:
     """The order in which a server closes idle connections to make room: longest idle first.
 
     Connections that have been idle for less than `min_idle_time` seconds stay open. The connections

@@ -14,10 +14,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    Generic,
     Literal,
     Protocol,
-    TypeAlias,
     TypedDict,
     TypeVar,
     cast,
@@ -59,7 +57,7 @@ TRUSTED: Final = "rpcgen_py.trusted"
 URGENT: Final = "rpcgen_py.urgent"
 """The key in `Context.state` that lets a connection of an `AsyncServer` go before the others."""
 
-LimitName: TypeAlias = Literal[
+type LimitName = Literal[
     "connections",
     "calls",
     "calls_per_connection",
@@ -91,10 +89,7 @@ class ServerOptions(TypedDict, total=False):
     replay_across_connections: bool
 
 
-F = TypeVar("F", bound="Callable[..., object]")
-
-
-def takes_server_options(function: F) -> F:
+def takes_server_options[F: Callable[..., object]](function: F) -> F:
     """List `ServerOptions` in the signature of a server's constructor, and refuse other names."""
     signature = inspect.signature(function)
     shared = {
@@ -257,7 +252,7 @@ def check_transport(address: Address, contexts: TlsContexts | None) -> None:
         raise ValueError(f"{address}: UDP has no TLS; listen on TCP, or do not require TLS")
 
 
-class MemoryQuota(Generic[T]):
+class MemoryQuota[T]:
     """A limit for the bytes that all connections hold together, such as their unsent replies."""
 
     def __init__(self, max_size: int) -> None:

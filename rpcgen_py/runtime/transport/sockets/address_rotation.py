@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 if TYPE_CHECKING:
@@ -19,13 +19,12 @@ if TYPE_CHECKING:
 
     from rpcgen_py.runtime.protocol.client_core import ClientCore
 
-S = TypeVar("S")
 
 _MIN_HANDSHAKE_SECONDS: Final = 2.0
 """Seconds for a TLS handshake while other addresses are untried, and the minimum after that."""
 
 
-class Rotation(Generic[S]):
+class Rotation[S]:
     """The order in which to try servers. Clients stay with the `current` one until `move_on`.
 
     Threads and signal handlers may share it without a mutex: at worst, a server is tried again.

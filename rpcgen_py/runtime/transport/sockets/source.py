@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 from rpcgen_py.runtime.errors import ConnectError, SourcePortUnavailableError
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.transport.sockets.address_rotation import RotatingAddress
 
 
-SourcePort: TypeAlias = Literal[0, "reserved"]
+type SourcePort = Literal[0, "reserved"]
 """The client's own port: any free one, or "reserved" for one below 1024."""
 
 _RESERVED_PORTS: Final = range(665, 1024)

@@ -13,7 +13,7 @@ import sys
 from contextlib import ExitStack, suppress
 from itertools import chain
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from _sunrpc_stdlib.threads import BackgroundCall, SignalSafeEvent, start_daemon
 
@@ -23,13 +23,12 @@ if TYPE_CHECKING:
 
     from rpcgen_py.runtime.protocol.client_core import ClientCore
 
-T = TypeVar("T")
 
 _CHECK_INTERVAL: Final = 0.2
 """Seconds between checks for a closed client. No system can wake every kind of wait."""
 
 
-def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](steps: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never yields, and return its result."""
     try:
         steps.send(None)
@@ -73,7 +72,7 @@ class Waiter:
         """
         return _select(socks, event, seconds)
 
-    async def run_in_thread(self, function: Callable[[], T], deadline: float) -> T:
+    async def run_in_thread[T](self, function: Callable[[], T], deadline: float) -> T:
         """Return `function()`. Raises TimeoutError at `deadline`, and leaves it running."""
         call = BackgroundCall(function)
         start_daemon(call.run, "rpc-connect")

@@ -332,7 +332,7 @@ class _Encoder:
             raise mismatch("a float", value, path)
         try:
             self._number("float" if bits == 32 else "double", value)
-        except (ConversionError, OverflowError):
+        except ConversionError, OverflowError:
             raise problem(f"{value} does not fit {bits} bits", path) from None
 
     def _integer(self, integer: xdr.Integer, value: object, path: Path) -> None:

@@ -1,7 +1,5 @@
 """Clients that keep working after all their configured nodes have been replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """Arguments of the wrong type. Every method rejects them by name before doing anything."""
 
-from __future__ import annotations
-
 import re
 from array import array
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The order in which one client sends a crowd's calls, and their timeouts. No sockets or clocks."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable

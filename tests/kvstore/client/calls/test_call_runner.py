@@ -1,7 +1,5 @@
 """Properties of calls under any sequence of faults, without sockets or clocks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any

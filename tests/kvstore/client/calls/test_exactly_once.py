@@ -1,7 +1,5 @@
 """Changes sent to a cluster that loses replies, redirects calls, and forgets sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial

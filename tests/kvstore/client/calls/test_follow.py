@@ -1,7 +1,5 @@
 """`Store.follow` with faults, compactions and restores, in both clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice

@@ -1,7 +1,5 @@
 """Locks and elections on a real node: permissions, and notifications of lost locks."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Calls that wait out an outage, up to the caller's timeout, in both clients and in kvctl."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

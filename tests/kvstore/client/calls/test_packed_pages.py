@@ -1,7 +1,5 @@
 """Ranges that decode one page while the node reads the next."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from itertools import islice

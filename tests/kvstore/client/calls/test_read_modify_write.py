@@ -1,7 +1,5 @@
 """`Store.update`: new values that depend on the old ones, with many concurrent callers."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

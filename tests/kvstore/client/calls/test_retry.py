@@ -4,8 +4,6 @@ An `Attempt` is (address, reply timeout, connect timeout, hops). `hops` 0 asks a
 The last argument of `next` and `record_error` is the current time in seconds.
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

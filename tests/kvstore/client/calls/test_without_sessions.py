@@ -1,7 +1,5 @@
 """Locks of clients that use no sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Memory that a client must not use, and the reasons that it gives for misses."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

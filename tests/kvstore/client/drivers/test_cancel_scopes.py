@@ -3,8 +3,6 @@
 anyio cancels every `await` in such a scope.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

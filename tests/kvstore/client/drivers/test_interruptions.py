@@ -3,8 +3,6 @@
 Signal handlers raise on Ctrl-C, and when a job queue enforces a time limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading
@@ -269,7 +267,7 @@ class CancelAtStep:
         self._step = step
         self._rounds = rounds
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         task = asyncio.current_task()
         assert task is not None
         inner = self._work.__await__()

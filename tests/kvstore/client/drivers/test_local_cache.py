@@ -3,8 +3,6 @@
 This file exceeds 400 lines because all its tests share one setup: a store and a segment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """The long polls of an asyncio store on a real node: their connections, and sharing them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

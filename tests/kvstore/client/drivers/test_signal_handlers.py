@@ -1,7 +1,5 @@
 """A signal handler uses the blocking store, at any moment of another call in the same thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The four clients of the store behind one interface, and the operations that each one has."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The stage of each scenario, and the real engines that the scenarios of one file share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

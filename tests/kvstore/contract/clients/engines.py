@@ -1,18 +1,14 @@
 """The three engines that scenarios run on. Each starts a node only when a scenario needs it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.kvstore.client import fake_cluster
 from tests.kvstore.cluster import Cluster, Kvd, kvctl
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd, EtcdNodes
-
-Resource = TypeVar("Resource")
 
 
 @contextmanager
@@ -43,7 +39,7 @@ class RealEngine(ExitStack):
         self._resources: dict[str, Any] = {}
         self._lock = threading.RLock()
 
-    def shared(
+    def shared[Resource](
         self, name: str, start: Callable[[Path], AbstractContextManager[Resource]]
     ) -> Resource:
         """Return the resource with this name. The first caller starts it in a new directory."""

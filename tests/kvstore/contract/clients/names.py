@@ -4,8 +4,6 @@ The name `x.test` has the addresses that the file `$TEST_HOSTS/x.test` lists. Th
 same resolver.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import socket

@@ -4,8 +4,6 @@ Because the faults affect only that client, all clients can share a real cluster
 invents a reply.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Scenarios: tests that all clients play at the same time, each in its own thread and `Scene`."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Rules that keep a client with its cluster, when another one answers at one of its addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Rules for setting up a connection: TLS, logins, wrong ports, and kvctl's variables."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial

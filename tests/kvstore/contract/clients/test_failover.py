@@ -1,7 +1,5 @@
 """Rules for choosing a node: when a client leaves one, where it goes next, and how often."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

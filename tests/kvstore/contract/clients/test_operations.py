@@ -1,7 +1,5 @@
 """Rules for the operations that take a client several calls, or that it must put together."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

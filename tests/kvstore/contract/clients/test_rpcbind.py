@@ -1,7 +1,5 @@
 """Rules for a host without a port. Each client gets a private host, with its own rpcbind."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

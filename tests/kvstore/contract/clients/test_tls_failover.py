@@ -3,8 +3,6 @@
 Proxies can't read TLS, so these clients call the in-memory nodes directly.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Rules for writes: each is applied at most once, and a failure says whether it may have been."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

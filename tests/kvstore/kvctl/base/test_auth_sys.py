@@ -1,7 +1,5 @@
 """`kvctl --auth=sys`, with a node whose policy trusts the caller's claim."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

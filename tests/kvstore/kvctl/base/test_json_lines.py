@@ -1,7 +1,5 @@
 """Keys and events are encoded with msgspec, and must look exactly like kvctl's other JSON."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

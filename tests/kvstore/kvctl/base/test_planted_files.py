@@ -1,7 +1,5 @@
 """Links and pipes that another user has planted do not redirect the files that we write."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A file that one of our commands replaces keeps its mode, owner and ACL."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """A setting in an options file, a path or a variable means what it says, or is refused."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from pathlib import Path

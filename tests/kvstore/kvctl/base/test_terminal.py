@@ -1,7 +1,5 @@
 """Keys and values cannot send commands to a terminal, and pipes get their exact bytes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A file that cannot be examined is reported, and never taken for a missing one."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`kvctl cache`, and `kvctl get` from shared memory."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

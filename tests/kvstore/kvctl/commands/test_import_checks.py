@@ -1,7 +1,5 @@
 """The policy and the revision in an export, and the checks of `kvctl import` that use them."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Any processes that the command has spawned are killed with it. The command can use the terminal.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -4,8 +4,6 @@ kvctl exits with 1 for a negative result, 2 for wrong usage, 3 if the cluster is
 4 if it denies the call.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

@@ -1,7 +1,5 @@
 """Each kvctl command gives the same result with only its documented rights as without a policy."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

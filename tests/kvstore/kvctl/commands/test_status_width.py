@@ -1,7 +1,5 @@
 """The default tables of `kvctl status` and `kvctl cluster status` fit in 80 columns."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Parsing of the JSON that `kvctl txn` reads."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

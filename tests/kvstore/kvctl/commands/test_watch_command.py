@@ -1,7 +1,5 @@
 """The commands of `kvctl watch` share a witness process, but are independent of each other."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Clients that send the same requests over RPC, over gRPC and as JSON."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

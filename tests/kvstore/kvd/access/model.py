@@ -3,8 +3,6 @@
 This model shares no code with the store's policy.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Iterator, Mapping

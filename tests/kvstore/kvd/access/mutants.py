@@ -3,8 +3,6 @@
 Each mutant replaces one function, and receives the original as its first argument.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -3,8 +3,6 @@
 Requests are written in the terms of kv.x. For etcd's API, a transaction may also contain others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from random import Random
 from typing import Any, NamedTuple

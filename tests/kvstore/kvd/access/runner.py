@@ -9,8 +9,6 @@ After each request, an operator reads the whole store. The runner checks that
 - open watches and tokens follow a new policy.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """A node on loopback, in a cluster without a policy, serves only its own user."""
 
-from __future__ import annotations
-
 import grp
 import pwd
 import secrets

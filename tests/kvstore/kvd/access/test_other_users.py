@@ -1,7 +1,5 @@
 """Attacks by another user of a node's host, which SECURITY.md says must fail."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -1,7 +1,5 @@
 """Random requests under random policies, over all protocols and on all kinds of nodes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

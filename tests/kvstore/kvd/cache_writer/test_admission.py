@@ -1,7 +1,5 @@
 """Properties of the cache policy, for all sequences of misses, hits and evictions."""
 
-from __future__ import annotations
-
 import gc
 from array import array
 

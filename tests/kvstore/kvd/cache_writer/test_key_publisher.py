@@ -5,8 +5,6 @@ A node shares a key after the second get. While the segment's *gate* is closed, 
 This file is long because all its tests use the same group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

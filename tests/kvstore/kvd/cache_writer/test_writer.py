@@ -1,7 +1,5 @@
 """The writer and its readers, checked against a dict under random calls and random corruption."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import hypothesis.strategies as st

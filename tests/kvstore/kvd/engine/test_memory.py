@@ -1,7 +1,5 @@
 """Memory limits of cgroup v2, read from fake files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

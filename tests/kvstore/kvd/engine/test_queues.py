@@ -1,7 +1,5 @@
 """The queues for slots and for turns of the event loop, compared with plain lists."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from functools import partial

@@ -1,7 +1,5 @@
 """Nodes and clients for the tests of limits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A client that sends thousands of calls cheaply, and a node that tells which limits it reaches."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """The tables of limits in docs/operations/sizing.md. Tests take their numbers from there."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

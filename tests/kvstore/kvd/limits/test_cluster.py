@@ -1,7 +1,5 @@
 """A cluster whose nodes are at their limits. Raft, health checks and other clients go on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The limits for connections and their memory. The idlest or largest one is closed."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from pathlib import Path

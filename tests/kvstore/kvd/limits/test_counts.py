@@ -1,7 +1,5 @@
 """The counts of the limits that were reached, and the warnings about them."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

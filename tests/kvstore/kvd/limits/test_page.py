@@ -1,7 +1,5 @@
 """Each limit in sizing.md has the value of the code, and a test that goes beyond it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The queues of sizing.md, filled to their real limits. Callers wait, and others still get in."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

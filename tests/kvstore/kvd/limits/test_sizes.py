@@ -1,7 +1,5 @@
 """The sizes and counts of sizing.md, at their real values and one further."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -4,8 +4,6 @@ Each row passes its values to a real node, and reads the effect back. The effect
 for, or the call is refused. A new numeric field, parameter or option needs a row here.
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import re
@@ -798,7 +796,7 @@ def effect_of(attempt: Attempt, target: Target, value: Any) -> object:
             effect = attempt(target, revisions.get(value, value))
         except (RefusedError, *REFUSALS):
             return REFUSED
-        except (errors.LeaseNotFoundError, errors.LeaseTimeout):
+        except errors.LeaseNotFoundError, errors.LeaseTimeout:
             continue
         if value not in {"future", "later"} or target.revision() == revisions["newest"]:
             return effect

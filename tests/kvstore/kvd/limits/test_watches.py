@@ -1,7 +1,5 @@
 """The limits on the watches of a node, and on those of one caller."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """`kvctl cluster` starts, inspects, stops and wipes local clusters, and touches nothing else."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -55,7 +53,7 @@ def has_exited(pid: int | None) -> bool:
     assert pid is not None
     try:
         return not Path(f"/proc/{pid}/cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

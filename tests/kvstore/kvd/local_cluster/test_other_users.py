@@ -1,7 +1,5 @@
 """Other users of the host cannot steer `kvctl cluster` through its directory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 It adds leases, sessions and the cluster's own commands to `reference_store`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace

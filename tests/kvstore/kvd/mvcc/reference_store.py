@@ -4,8 +4,6 @@ It has no index, and each revision has its own copy of the state. It follows kv.
 types and constants from the product.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from operator import attrgetter

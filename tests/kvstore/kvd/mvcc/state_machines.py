@@ -3,8 +3,6 @@
 The strategies draw from a small set of keys, so that commands often collide.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Reads that use an index: they return the same as a scan, and cost only what they return."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

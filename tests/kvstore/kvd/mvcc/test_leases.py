@@ -1,7 +1,5 @@
 """When leases expire, and who may use them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore._generated import kv

@@ -1,7 +1,5 @@
 """The limits of the state machine, and the errors for exceeding them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore._generated import kv

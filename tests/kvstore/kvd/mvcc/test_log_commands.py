@@ -1,7 +1,5 @@
 """The keys that a command touches, and the limit on how many it may read."""
 
-from __future__ import annotations
-
 import hypothesis.strategies as st
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Retried writes, and which sessions the cluster forgets when it has too many."""
 
-from __future__ import annotations
-
 from itertools import count
 from random import Random
 

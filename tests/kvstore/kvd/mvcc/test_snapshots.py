@@ -1,7 +1,5 @@
 """Snapshots: their content, the members in them, and errors for malformed ones."""
 
-from __future__ import annotations
-
 import struct
 from itertools import islice, pairwise
 

@@ -1,7 +1,5 @@
 """`SortedMap`, compared with a dictionary and `sorted`."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

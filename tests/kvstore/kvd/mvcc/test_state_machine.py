@@ -4,8 +4,6 @@ Between commands, `state_machine` is garbage-collected, pinned and restored. Non
 visible effect. `twin` applies the same commands and does nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

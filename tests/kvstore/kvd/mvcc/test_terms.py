@@ -1,7 +1,5 @@
 """Comparison of two members' histories by the terms of their entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.kvd._generated import raft

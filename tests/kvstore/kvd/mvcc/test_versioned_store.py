@@ -1,7 +1,5 @@
 """The store, compared with a reference implementation on random histories, and compaction."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -4,8 +4,6 @@ The core is node 1, and the test plays all other nodes: it can `tell` the core s
 what was `sent` in return.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

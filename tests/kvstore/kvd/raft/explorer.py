@@ -13,14 +13,12 @@ forgotten once its receiver has ignored it with a later term on disk.
 
 # ruff: noqa: SLF001 (equal states are merged by tidying private fields)
 
-from __future__ import annotations
-
 import pickle
 from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.core import Raft
@@ -31,8 +29,8 @@ from kvstore.kvd.raft.options import RaftOptions
 from tests.kvstore.kvd.raft.cores import MemoryDisk
 from tests.kvstore.kvd.raft.internals import role_of, state_of
 
-Ids: TypeAlias = Sequence[int]
-Event: TypeAlias = tuple[Any, ...]
+type Ids = Sequence[int]
+type Event = tuple[Any, ...]
 """The id of a node, the name of a method of `Node`, and its arguments."""
 
 _LIMITS = {"attempt": 1, "round": 2}

@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001 (that is what this module is for)
 
-from __future__ import annotations
-
 from kvstore.kvd.raft.core import Raft
 from kvstore.kvd.raft.election import Candidate
 from kvstore.kvd.raft.follower import Follower

@@ -6,8 +6,6 @@ dissertation.
 
 # ruff: noqa: SLF001 (some invariants are about private state)
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Slow and torn writes, and the messages that wait for them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.kvd._generated import raft

@@ -1,7 +1,5 @@
 """Votes, pre-votes, timeouts and leadership transfer."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.kvd._generated import raft

@@ -1,7 +1,5 @@
 """Replication: commits, the repair of logs, and flow control."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Scenes in which the order of events matters. The explorer tries all orders."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

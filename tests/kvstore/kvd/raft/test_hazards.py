@@ -1,7 +1,5 @@
 """The list of hazards, in which every row must name a test that exists."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.environment.source_tree import PROJECT

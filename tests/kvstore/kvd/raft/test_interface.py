@@ -4,8 +4,6 @@ Ruff's SLF001 keeps the product away from its private attributes, and `.importli
 modules behind them.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvstore.kvd.raft.core import Raft

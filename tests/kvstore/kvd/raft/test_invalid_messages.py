@@ -1,7 +1,5 @@
 """Invalid messages from faulty peers, which must not corrupt or stop a node."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import pytest

@@ -1,7 +1,5 @@
 """The log in memory, compared with a list that keeps everything and a disk made of its writes."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import accumulate
 from random import Random

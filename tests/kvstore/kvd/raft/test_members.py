@@ -1,7 +1,5 @@
 """Membership changes, and nodes that disagree about the members."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.kvd._generated import raft

@@ -1,7 +1,5 @@
 """Linearizable reads, and the replies that confirm them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.kvd._generated import raft

@@ -1,7 +1,5 @@
 """Snapshots, as the leader sends them and a follower installs them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.kvd._generated import raft

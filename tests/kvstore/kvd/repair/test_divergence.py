@@ -1,7 +1,5 @@
 """`kvctl repair --export` recovers or names every write that the newer history lacks."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A backup or an export never replaces one that may have data that it lacks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """`kvctl repair` builds a new cluster from stopped nodes' directories without modifying them."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

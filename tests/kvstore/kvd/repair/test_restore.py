@@ -1,7 +1,5 @@
 """Saved snapshots, and clusters that are restored from them."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """The mistake of restoring a backup at each member, as one does with etcd."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

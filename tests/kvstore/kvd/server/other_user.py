@@ -5,8 +5,6 @@ every operator-only call once per CLAIM, the uid to claim with AUTH_SYS ("-" for
 prints one line per call: claim, procedure, reply.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

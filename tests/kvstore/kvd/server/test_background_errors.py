@@ -1,7 +1,5 @@
 """Errors of work that no caller waits for."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import Mock

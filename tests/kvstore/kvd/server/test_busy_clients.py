@@ -1,7 +1,5 @@
 """Clients that flood a node with pipelined calls. Other clients must still be served."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from pathlib import Path

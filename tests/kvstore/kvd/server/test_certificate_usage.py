@@ -1,7 +1,5 @@
 """Certificates whose usage forbids a role that the node needs."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Startup checks of the data directory. A node and a copy of it must never both serve."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """The log lines of a real node about the callers that it denies."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The `KVD_` variables, which set the options that the command line lacks."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

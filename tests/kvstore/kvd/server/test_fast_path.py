@@ -1,7 +1,5 @@
 """A differential test: the same random calls to clusters with and without the get fast path."""
 
-from __future__ import annotations
-
 import random
 import re
 import socket

@@ -1,7 +1,5 @@
 """A leader that stops hands over to a member that stays, and waits for none that has gone."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Nodes with little memory or disk space, under loads that leave much history and few keys."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Accounts at the RPC port: `kvctl --user`, and `connect(user=, password=)`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """A cluster loses acknowledged changes, and a node that still has them comes back."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

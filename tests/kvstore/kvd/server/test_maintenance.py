@@ -1,7 +1,5 @@
 """Automatic maintenance on real nodes: consistency checks, compaction, disk space and memory."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

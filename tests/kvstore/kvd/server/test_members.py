@@ -1,7 +1,5 @@
 """Real nodes that join, become voters, lose their directories, or are removed."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 import urllib.error

@@ -1,7 +1,5 @@
 """Cluster keys that Docker and Kubernetes mount as secrets: owned by root, and read-only."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Node addresses: unreachable ones are rejected, and a node may move to another one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

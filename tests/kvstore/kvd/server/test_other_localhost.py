@@ -1,7 +1,5 @@
 """Another program on a node's port, at the other address of `localhost`."""
 
-from __future__ import annotations
-
 import _socket
 import itertools
 import select

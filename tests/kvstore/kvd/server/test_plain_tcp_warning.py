@@ -1,7 +1,5 @@
 """A policy on TCP without TLS causes warnings, which do not change any exit code."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory

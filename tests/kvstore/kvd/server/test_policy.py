@@ -4,8 +4,6 @@ kvctl exits with 1 for a negative result, such as "denied" from `policy test`, a
 usage error.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Recent changes of real nodes in `kvctl status`."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Members whose hosts were reinstalled, and which then start as single-node clusters."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Python's collector counts objects, not bytes. So a cycle that holds the value of
 could fill a node's memory long before it is collected.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """As long as a node of a host serves and rpcbind runs, clients find a node through rpcbind."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Many leases, large ranges, and watches of quiet keys while many others change."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

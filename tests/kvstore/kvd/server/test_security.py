@@ -1,7 +1,5 @@
 """Real nodes with TLS, and with tickets from a real Kerberos realm."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

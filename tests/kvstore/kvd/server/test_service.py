@@ -4,8 +4,6 @@ systemd is not running here, so one test emulates it. That test runs the command
 user with the unit's environment, and receives the node's notifications.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

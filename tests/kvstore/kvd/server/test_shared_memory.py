@@ -1,7 +1,5 @@
 """A node's hot keys in shared memory, as users of its host see them."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """The permissions of a node's Unix socket."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import stat

@@ -1,7 +1,5 @@
 """A real three-node cluster: any node accepts any call, also while others are down or late."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A server starts, serves and stops as usual if its output is full or closed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

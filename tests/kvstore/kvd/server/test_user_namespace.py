@@ -1,7 +1,5 @@
 """A node in a rootless container, where the kernel reports all unmapped users as nobody."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Accounts with passwords, and a clock for the expiry of their tokens."""
 
-from __future__ import annotations
-
 from kvstore.kvd.service.accounts import hash_password
 
 ACCOUNTS = {"app": hash_password("secret"), "a.b-c_d": hash_password("sécret")}

@@ -3,8 +3,6 @@
 `Calls` exposes the procedures of any program version as methods.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import UnionType

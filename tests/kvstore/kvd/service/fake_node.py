@@ -1,7 +1,5 @@
 """A fake node with scripted results, and a service that exposes it to real clients."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import secrets

@@ -1,7 +1,5 @@
 """A call for tests that have no connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Account logins and tokens, tested with a fake clock."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The admin program over real sockets, on a fake leader and follower that have no Raft log."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

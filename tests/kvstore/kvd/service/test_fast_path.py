@@ -1,7 +1,5 @@
 """Gets on the fast path, which share ReadIndex rounds, and gets that need the slow path."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Forwarding of changes to the leader. A follower never retries one that may have arrived."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The kv program over TCP, called through the stubs that are generated from kv.x."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The rights that a caller needs on the keys of a lease, on both engines and through a follower."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """The connections over which a node accepts a login."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

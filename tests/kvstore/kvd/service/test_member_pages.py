@@ -1,7 +1,5 @@
 """A node learns and remembers the HTTP addresses of the other members."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

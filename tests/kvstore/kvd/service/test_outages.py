@@ -1,7 +1,5 @@
 """The replies and metrics of a node that is starting, or has left its cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore._generated import admin, kv

@@ -1,7 +1,5 @@
 """Access rules for all kinds of callers and calls, and invalid policy files."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Each procedure: its request to the engine, and its reply for each result."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

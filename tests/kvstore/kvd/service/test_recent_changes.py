@@ -1,7 +1,5 @@
 """Recent changes by caller and by key: what is counted, how it is grouped, and who sees it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The slow request log, and statistics on recent traffic."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

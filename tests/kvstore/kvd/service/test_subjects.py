@@ -1,7 +1,5 @@
 """Subjects of certificates in a policy, as OpenSSL prints them and as people type them."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import subprocess

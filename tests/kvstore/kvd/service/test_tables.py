@@ -4,8 +4,6 @@
 .github/CONTRIBUTING.md.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Watches as long polls: what makes them return, and the limit on their number."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

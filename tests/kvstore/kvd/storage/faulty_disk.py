@@ -373,7 +373,7 @@ Verify = Callable[[FaultyDisk, list[T]], None]
 """A check that the disk is in one of the possible states, and is still usable."""
 
 
-def fail_at_each_call(
+def fail_at_each_call[T](
     run: Scenario[T],
     initial: T,
     verify: Verify[T],

@@ -1,7 +1,5 @@
 """A model of a log's content as a plain list, and functions that read a real log into it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

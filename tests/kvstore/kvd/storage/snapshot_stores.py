@@ -1,7 +1,5 @@
 """A store of snapshots on any disk, and a membership for its snapshots."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvstore.kvd.storage.snapshots import SnapshotStore

@@ -1,7 +1,5 @@
 """Damage to a stored log. An unfinished batch is dropped, and all other damage is an error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import product
 from pathlib import Path
@@ -120,7 +118,7 @@ def test_changed_byte_is_detected(mask: int) -> None:
             disk = sample.overwrite(path, offset, bytes([content[offset] ^ mask]))
             try:
                 content_read = read_log_content(disk)
-            except (CorruptionError, UnsupportedFormatError, WrongOwnerError):
+            except CorruptionError, UnsupportedFormatError, WrongOwnerError:
                 error_count += 1
             else:
                 assert content_read == sample.log

@@ -3,8 +3,6 @@
 After any damage, a node either starts with all acknowledged data, or does not start.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

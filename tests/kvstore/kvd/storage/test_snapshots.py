@@ -1,12 +1,10 @@
 """Snapshots on a faulty disk: crashes, failed syncs, a full disk, and damage to stored files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys
 from collections.abc import Callable, Sequence
-from itertools import pairwise, starmap
+from itertools import pairwise
 from pathlib import Path
 from zlib import crc32
 
@@ -262,7 +260,7 @@ def test_snapshot_is_intact_after_early_writeback(tmp_path: Path) -> None:
     store = open_store(OsVfs(), tmp_path / "snapshots")
     write_snapshot(store, 30, pieces)
     newest = store.newest()
-    assert all(starmap(bytes.__eq__, zip(newest.pieces(), pieces, strict=True)))
+    assert all(map(bytes.__eq__, newest.pieces(), pieces, strict=True))
     assert newest.size > SYNC_SIZE
 
 

@@ -1,7 +1,5 @@
 """The real file system: the system calls that make data durable, and those that fall short."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The disk fails in random ways. A fixed scenario is also repeated with a failure 
 calls in turn.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Sequence
 from itertools import count
@@ -90,7 +88,7 @@ class LogOnFaultyDisk(RuleBasedStateMachine):
                 self.wal = open_or_create(self.disk)
             except Crash:
                 self.crash()
-            except (LogUnusableError, DiskFullError):
+            except LogUnusableError, DiskFullError:
                 self.disk.capacity = None
                 self.crash()
         self.log = self.read_log()

@@ -1,7 +1,5 @@
 """The static types of a generated module's procedures and asyncio servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

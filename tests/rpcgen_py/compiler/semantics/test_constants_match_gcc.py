@@ -1,7 +1,5 @@
 """A constant from `%` lines or headers has the value that gcc gives it, or using it is an error."""
 
-from __future__ import annotations
-
 import platform
 import random
 import re

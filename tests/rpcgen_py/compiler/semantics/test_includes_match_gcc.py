@@ -3,8 +3,6 @@
 Each layout has several files named t.x, or handwritten headers, which give N different values.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """Constants, types, unions and procedures, with their resolved form (`ir`)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The type `wrapstring`, for which rpcgen calls libtirpc's `xdr_wrapstring`."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Constants and numeric types that are defined only in C, in headers or in `%` lines."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`##` makes numbers of their parts, as in gcc."""
 
-from __future__ import annotations
-
 import pytest
 
 from rpcgen_py.compiler.diagnostics import CompileError

@@ -1,7 +1,5 @@
 """The sequence window of RPCSEC_GSS, compared with a set of all numbers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Pending calls, their xids and their results, checked against a simple model."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The duplicate request cache, compared with a simple model, and its limits."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

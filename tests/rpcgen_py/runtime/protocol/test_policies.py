@@ -1,7 +1,5 @@
 """Policies fail closed: only True allows a call, on every kind of server."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 from typing import Any

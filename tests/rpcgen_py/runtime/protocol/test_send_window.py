@@ -1,7 +1,5 @@
 """The window and the retransmission times of UDP calls, against servers in simulated time."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """Fixtures for tests that look up and register servers."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack

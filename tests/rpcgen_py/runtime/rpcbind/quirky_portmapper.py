@@ -1,7 +1,5 @@
 """A portmapper that deviates from RFC 1833 in one chosen way."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -1,7 +1,5 @@
 """`Rpcbind` with old servers, and universal addresses."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

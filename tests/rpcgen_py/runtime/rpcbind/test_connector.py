@@ -1,7 +1,5 @@
 """Generated clients that are given a host, and mistakes in their arguments."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Server lookup when rpcbind is missing, unresponsive or faulty, and after a server has moved."""
 
-from __future__ import annotations
-
 import pickle
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 The tests run the calculator's servers and clients as a user would.
 """
 
-from __future__ import annotations
-
 import signal
 import stat
 import subprocess

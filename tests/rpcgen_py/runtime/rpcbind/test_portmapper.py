@@ -1,7 +1,5 @@
 """The portmapper's table, compared with a simple model, and its limits."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

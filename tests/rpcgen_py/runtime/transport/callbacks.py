@@ -1,7 +1,5 @@
 """Servers that call their clients back, and the programs that these clients serve."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ It listens on a Unix socket or on a free port, and prints the address. At EOF on
 prints the number of replies sent. It runs in a separate process, in parallel with the client.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -4,8 +4,6 @@ The client first gets a session number from procedure 0. After that, each call c
 number and an HMAC. Arguments and results are "encrypted" by reversing their bytes.
 """
 
-from __future__ import annotations
-
 import hmac
 import threading
 from collections.abc import Generator
@@ -68,7 +66,7 @@ class Signing:
     def session(self) -> Signing:
         return Signing(self.key)
 
-    def establish(self) -> Generator[CallProtection, bytes, None]:
+    def establish(self) -> Generator[CallProtection, bytes]:
         reply = yield SignedCall(self.key, HELLO, 0, self.call_numbers)
         (self.session_number,) = unpack(">I", reply)
 

@@ -1,7 +1,5 @@
 """Callbacks that return a coroutine, which must be awaited or refused, but never dropped."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

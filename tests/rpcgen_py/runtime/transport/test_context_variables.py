@@ -1,7 +1,5 @@
 """Context variables, which must never pass from one call to another."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Clients and servers after a fork or an upgrade, with gevent or eventlet, or on other systems."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Page faults of large calls, in new processes because glibc never lowers its limits again."""
 
-from __future__ import annotations
-
 import platform
 import subprocess
 import sys

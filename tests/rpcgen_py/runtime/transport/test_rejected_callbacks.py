@@ -1,7 +1,5 @@
 """Blocking clients and servers have no callbacks, and a client rejects those of its server."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -4,8 +4,6 @@ The networks here transfer some data whenever a client or server checks for prog
 test depends on the speed of the machine.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A clock for asyncio servers that advances only with their slow steps, however busy the host."""
 
-from __future__ import annotations
-
 import asyncio
 from types import ModuleType
 

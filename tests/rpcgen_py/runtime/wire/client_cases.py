@@ -1,7 +1,5 @@
 """Replies that test a client against the rules of docs/rpc/wire.md."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """RPC messages built by hand, without the code under test."""
 
-from __future__ import annotations
-
 import struct
 
 XID = 0x11223344

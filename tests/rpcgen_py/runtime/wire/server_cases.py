@@ -1,7 +1,5 @@
 """Calls that test a server against the rules of docs/rpc/wire.md."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.rpcgen_py.runtime.wire.messages import (

@@ -7,8 +7,6 @@
 Version 2 exists only so that there is more than one version.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from rpcgen_py.runtime.generated import NO_REPLY

@@ -1,7 +1,5 @@
 """Coverage of docs/rpc/wire.md: each rule must be listed once and have a test."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Conformance of every server to docs/rpc/wire.md, however the byte stream is split."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -1,7 +1,5 @@
 """The cache of the `struct` methods that generated codecs use."""
 
-from __future__ import annotations
-
 from rpcgen_py.runtime.xdr.primitives import Packers, Unpackers
 
 

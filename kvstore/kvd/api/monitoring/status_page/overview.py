@@ -4,8 +4,6 @@ Only the leader knows the progress of all members, the newest revision and the a
 page. A follower requests them from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence

@@ -144,7 +144,7 @@ class DeletedFileDetector:
     def _is_intact(self, snapshot: SnapshotFile) -> bool:
         try:
             return self._store.get(snapshot.point).size == snapshot.size
-        except (StorageError, FileNotFoundError):
+        except StorageError, FileNotFoundError:
             return False
 
     def _report(self, names: str) -> None:

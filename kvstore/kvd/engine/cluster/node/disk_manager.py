@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import raft
@@ -21,7 +21,6 @@ from kvstore.kvd.engine.memory import Memory, Share, available_memory
 from kvstore.kvd.storage.directory import write_last_led_term
 from kvstore.kvd.storage.vfs import Vfs
 
-Result = TypeVar("Result")
 log = logging.getLogger(__name__)
 
 _CHECK_INTERVAL_NS: Final = 250_000_000
@@ -180,7 +179,7 @@ class DiskWorker:
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="snapshots")
         self._is_stopped = False
 
-    def run(
+    def run[Result](
         self,
         job: Callable[[], Result],
         callback: Callable[[Result | None, Exception | None], None],
@@ -194,7 +193,7 @@ class DiskWorker:
         self._is_stopped = True
         self._executor.shutdown(cancel_futures=True)
 
-    def _run_job(
+    def _run_job[Result](
         self,
         job: Callable[[], Result],
         callback: Callable[[Result | None, Exception | None], None],

@@ -16,12 +16,10 @@ a sync of the log. A result only refers to the stored values, but its reply is a
 large replies share a budget of a few megabytes per iteration.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd.engine.errors import deadline_error, disconnect_error
@@ -39,8 +37,6 @@ BYTES_PER_ITERATION: Final = 4 << 20
 _BYTES_PER_KEY: Final = 2048
 """Bytes of a reply that take about as long to send as a key takes to read."""
 
-Result = TypeVar("Result")
-
 
 class RangeScheduler:
     """The range reads of one event loop, which together read `max_keys` in each iteration."""
@@ -48,7 +44,9 @@ class RangeScheduler:
     def __init__(self, max_keys: int) -> None:
         self._budget = IterationBudget(max_keys, min_spent=1)  # one waiting range per iteration
 
-    async def run(self, function: Callable[[], Result], key_count: int, call: ReadCall) -> Result:
+    async def run[Result](
+        self, function: Callable[[], Result], key_count: int, call: ReadCall
+    ) -> Result:
         """Call a function that reads up to `key_count` keys or leases, once the budget allows.
 
         The function must not return None.
@@ -82,7 +80,7 @@ class RangeScheduler:
     def _charge_step(self, key_count: int) -> None:
         self._budget.spend(max(key_count, 1))  # even an empty step takes time
 
-    async def _run_steps(self, step: Callable[[], Result | None], call: ReadCall) -> Result:
+    async def _run_steps[Result](self, step: Callable[[], Result | None], call: ReadCall) -> Result:
         """Call `step`, at most once per iteration, until it returns a result."""
         if self._budget.remaining and (result := step()) is not None:
             return result
@@ -91,7 +89,7 @@ class RangeScheduler:
         return await future
 
 
-def _continue_read(
+def _continue_read[Result](
     step: Callable[[], Result | None], call: ReadCall, future: asyncio.Future[Result]
 ) -> bool:
     """Take the next step of a read if its caller still waits. Return True if it needs more."""

@@ -1,7 +1,5 @@
 """The reads of a node. Each waits for the replica's permission, and then reads the state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

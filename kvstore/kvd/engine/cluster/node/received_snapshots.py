@@ -11,8 +11,6 @@ A snapshot's `point` is its position in the log: the index and term of its last 
 members at that entry.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

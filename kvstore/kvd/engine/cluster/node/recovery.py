@@ -1,7 +1,5 @@
 """Recovery of a node's log, snapshot and state machine from its data directory at startup."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -14,8 +14,6 @@ Only one batch of pieces is written at a time. This bounds memory use and gives 
 the disk is slow.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress

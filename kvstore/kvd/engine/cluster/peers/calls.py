@@ -3,8 +3,6 @@
 They use the connection for bulk data, so that they never delay a Raft message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

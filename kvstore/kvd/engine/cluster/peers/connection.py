@@ -134,7 +134,7 @@ class PeerConnection:
         protocol.send(record)
         return True
 
-    async def call(
+    async def call[**P, Result](
         self, procedure: Procedure[P, Result], seconds: float, *args: P.args, **kwargs: P.kwargs
     ) -> Result:
         """Send a call, and return the result within `seconds`.
@@ -155,7 +155,7 @@ class PeerConnection:
             self._core.forget(pending)
         return pending.get_result()
 
-    def start_call(
+    def start_call[Result](
         self,
         procedure: Procedure[..., Result],
         packed: bytes,

@@ -11,12 +11,10 @@ that member is connected, and starts again whenever the connection is lost. The 
 the address of this node from the hello.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.addresses import is_loopback
@@ -220,7 +218,7 @@ class AbortStart(NamedTuple):
     message: str
 
 
-Decision: TypeAlias = KeepWaiting | FormCluster | JoinCluster | AbortStart
+type Decision = KeepWaiting | FormCluster | JoinCluster | AbortStart
 _FATAL_CODES = frozenset(
     {
         raft.HELLO_WRONG_CLUSTER,
@@ -425,7 +423,7 @@ class SeedSearch:
                 reply = await connection.handshake(self._rules.hello())
             finally:
                 await connection.close()
-        except (OSError, RpcError, XdrError, HandshakeError):
+        except OSError, RpcError, XdrError, HandshakeError:
             return 0  # the channels to the members report problems
         hello = reply.hello
         if self._rules.is_self(hello):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -12,10 +12,10 @@ if TYPE_CHECKING:
     from kvstore.kvd.engine.cluster.replica.replica import Replica
     from rpcgen_py import DeferredReply
 
-ForwardedReply: TypeAlias = "raft.forwarded_reply | Awaitable[raft.forwarded_reply] | DeferredReply"
+type ForwardedReply = raft.forwarded_reply | Awaitable[raft.forwarded_reply] | DeferredReply
 """The reply to a forwarded call, or something that yields it later."""
 
-ForwardedCallHandler: TypeAlias = "Callable[[int, bytes, int], ForwardedReply]"
+type ForwardedCallHandler = Callable[[int, bytes, int], ForwardedReply]
 """A function that executes a call forwarded by another node.
 
 It takes the procedure number, the packed arguments and the remaining time in milliseconds.

@@ -1,7 +1,5 @@
 """Applying committed entries to the state machine of a replica."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import islice

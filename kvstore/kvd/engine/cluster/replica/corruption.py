@@ -8,8 +8,6 @@ The pause is the interval. It is shorter after a compaction, and longer if the d
 not changed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator
 from collections.abc import Set as AbstractSet
@@ -179,7 +177,7 @@ class ContentHasher:
         self._hashed_range = NO_CONTENT
         self._result = _NOT_REQUESTED
         self._state_machine: StateMachine | None = None
-        self._slices: Generator[bytes | None, None, None] | None = None
+        self._slices: Generator[bytes | None] | None = None
         self._written_bytes = 0
         """The state machine's `written_bytes` that the hash keeps pace with so far."""
         self.cost_ns = 0

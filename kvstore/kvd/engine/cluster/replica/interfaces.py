@@ -6,7 +6,7 @@ depends on an event loop. All calls and callbacks are made in one thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
@@ -21,9 +21,6 @@ if TYPE_CHECKING:
     from kvstore.kvd.mvcc.state_machine import StateMachine
     from kvstore.kvd.raft.messages import Message
     from kvstore.kvd.raft.output import Write
-
-
-Result = TypeVar("Result")
 
 
 class ReadWaiter(Protocol):
@@ -187,7 +184,7 @@ class ReplicaInterfaces(msgspec.Struct, frozen=True, kw_only=True):
 class DiskExecutor(Scheduler, Protocol):
     """A worker thread for blocking disk I/O, combined with the event loop's scheduler."""
 
-    def run(
+    def run[Result](
         self,
         job: Callable[[], Result],
         callback: Callable[[Result | None, Exception | None], None],

@@ -1,20 +1,17 @@
 """Requests that wait for a response until their deadline."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from kvstore.kvd.engine.errors import NodeError
 
-Result = TypeVar("Result")
-RequestT = TypeVar("RequestT", bound="PendingRequest[Any]")
-
 NEVER: Final = 1 << 63
 """The deadline of the cluster's own commands, which have no caller."""
 
 
-class PendingRequest(msgspec.Struct, Generic[Result], eq=False):
+class PendingRequest[Result](msgspec.Struct, eq=False):
     """A request that gets one response. `deadline` is on the node's clock.
 
     `callback` gets the response. It is None after that, or if the caller has disconnected.
@@ -35,6 +32,8 @@ class PendingRequest(msgspec.Struct, Generic[Result], eq=False):
         self.callback = None
 
 
-def find_expired(requests: Iterable[RequestT], now: int) -> list[RequestT]:
+def find_expired[RequestT: PendingRequest[Any]](
+    requests: Iterable[RequestT], now: int
+) -> list[RequestT]:
     """Return the requests that are still waiting past their deadline."""
     return [request for request in requests if request.deadline <= now and request.callback]

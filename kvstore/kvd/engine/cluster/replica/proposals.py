@@ -25,7 +25,7 @@ from collections import deque
 from functools import partial
 from itertools import chain, groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
@@ -80,7 +80,7 @@ _WAIT_ALL: Final = kv.KV_WAIT_ALL
 _wait_of: Final = attrgetter("wait")
 _TXN: Final = commands.command_change_COMMAND_TXN
 
-_RequestId: TypeAlias = tuple[int, int, int]
+type _RequestId = tuple[int, int, int]
 
 
 class ProposedChange(PendingRequest[Commit]):
@@ -457,7 +457,7 @@ class ProposalQueue:
                 continue
             try:
                 command = self._command_of(entry)
-            except (UnknownCommandError, XdrError):
+            except UnknownCommandError, XdrError:
                 # Applying the entry will report the error. None means that any key may change.
                 yield entry.index, b"", None
                 continue

@@ -5,7 +5,7 @@ from collections import OrderedDict
 from functools import partial
 from itertools import islice
 from time import monotonic
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 from weakref import ref
 
 from _sunrpc_stdlib.forks import notice_fork
@@ -22,9 +22,6 @@ from rpcgen_py.runtime.transport.connection import (
 )
 from rpcgen_py.runtime.transport.sockets.datagram import DatagramSocket
 from rpcgen_py.runtime.transport.sockets.waiting import AsyncWaiter, clamp_delay
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _MAX_READS: Final = 64
 """Maximum number of datagrams to read before other sockets get their turn."""
@@ -69,7 +66,7 @@ class AsyncDatagramConnection(AsyncConnection):
         follow = partial(self._link.follow_server, procedure, monotonic() + self.timeout)
         await self._binding.join(follow, deadline)
 
-    async def call(
+    async def call[R](
         self,
         procedure: Procedure[..., R],
         args: bytes,
@@ -87,7 +84,7 @@ class AsyncDatagramConnection(AsyncConnection):
             reconnect = partial(self._join_dialing, deadline)
             return cast("R", await call_again(self._dialer, error, call, reconnect, follow))
 
-    async def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
+    async def _call_once[R](self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
         core, link, loop = self._core, self._link, asyncio.get_running_loop()
         if core.pending or self._queue or core.may_have_moved or monotonic() >= deadline:
             await self._wait_for_turn(procedure, deadline)
@@ -136,7 +133,9 @@ class AsyncDatagramConnection(AsyncConnection):
             for future in islice(self._queue.values(), max(self._link.room(), 1)):
                 wake(future)
 
-    async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
+    async def send[**P, R](
+        self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs
+    ) -> None:
         self._binding.enter()
         packed = pack_arguments(procedure, self.limit, args, kwargs)
         if self._core.may_have_moved:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from time import monotonic
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import AuthError, ConnectionClosedError, SendTimeout
@@ -17,9 +17,6 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.protocol.hooks import ClientHooks, Observation
     from rpcgen_py.runtime.protocol.server_core import Handler
     from rpcgen_py.runtime.protocol.wrapped_core import CallProcedure
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class AsyncWrappedConnection(AsyncConnection):
@@ -41,7 +38,7 @@ class AsyncWrappedConnection(AsyncConnection):
         self._login.after_fork()
         self._binding.leave()
 
-    async def call(
+    async def call[R](
         self,
         procedure: Procedure[..., R],
         args: bytes,
@@ -61,7 +58,9 @@ class AsyncWrappedConnection(AsyncConnection):
             observation.succeed(result)
             return result
 
-    async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
+    async def send[**P, R](
+        self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs
+    ) -> None:
         notice_fork()
         packed = pack_arguments(procedure, self.limit, args, kwargs)
         deadline = monotonic() + self.timeout

@@ -9,7 +9,7 @@ import sys
 from array import array
 from ipaddress import ip_address, ip_network
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from _sunrpc_stdlib.guards.options import check_integer, check_timeout
 from rpcgen_py.runtime.errors import ConnectError, RpcError
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.programs.program import Procedure
     from rpcgen_py.runtime.transport.sockets.system import AddrInfo, SocketAddress
 
-R = TypeVar("R")
 
 MAX_REPLIES: Final = 1024
 """Default limit for the number of replies to one broadcast."""
@@ -39,7 +38,7 @@ _SIOCGIFNETMASK: Final = 0x891B
 """ioctl requests for all IPv4 addresses, and for the netmask of one (netdevice(7))."""
 
 
-def broadcast(
+def broadcast[R](
     procedure: Procedure[..., R],
     *args: Any,
     port: int,
@@ -47,7 +46,7 @@ def broadcast(
     timeout: float = 2.0,
     auth: ClientAuth | None = None,
     max_replies: int = MAX_REPLIES,
-) -> Generator[tuple[Address, R], None, None]:
+) -> Generator[tuple[Address, R]]:
     """Call a procedure on all hosts over UDP, and yield the address and result of each reply.
 
     The call goes to `port` on every IPv4 network of this host. To send it elsewhere, set `to` to a
@@ -78,7 +77,7 @@ def broadcast(
         raise
 
     # A separate generator, so that errors are raised by `broadcast`, not by the first `next`.
-    def receive_replies() -> Generator[tuple[Address, R], None, None]:
+    def receive_replies() -> Generator[tuple[Address, R]]:
         now = monotonic()
         deadline = now + timeout
         retransmission = Retransmission(now, RETRANSMIT_AFTER, xid)

@@ -4,7 +4,7 @@ import socket
 from contextlib import suppress
 from functools import partial
 from time import monotonic, sleep
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError
@@ -24,8 +24,6 @@ from rpcgen_py.runtime.transport.sockets.system import (
     set_receive_timeout,
 )
 from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
-
-R = TypeVar("R")
 
 _MAX_CHECKS: Final = 50
 """Maximum number of checks for due calls within `retransmit_after`. Each looks at all calls."""
@@ -56,7 +54,7 @@ class DatagramConnection(SharedConnection):
     async def _connect(self, deadline: float) -> None:
         await self._dialer.connect(self._link.open, deadline, self.timeout)
 
-    def _call(self, procedure: Procedure[..., R], args: bytes, now: float, deadline: float) -> R:
+    def _call[R](self, procedure: Procedure[..., R], args: bytes, now: float, deadline: float) -> R:
         try:
             return self._call_once(procedure, args, deadline)
         except ConnectError as error:
@@ -65,7 +63,7 @@ class DatagramConnection(SharedConnection):
             steps = call_again(self._dialer, error, call, partial(self._connect, deadline), follow)
             return cast("R", run_blocking(steps))
 
-    def _call_once(self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
+    def _call_once[R](self, procedure: Procedure[..., R], args: bytes, deadline: float) -> R:
         core, link, now = self._core, self._link, monotonic()
         if core.pending or deadline <= now or core.may_have_moved:
             return self._await_result(self._start_call(procedure, args, deadline), deadline)
@@ -80,7 +78,7 @@ class DatagramConnection(SharedConnection):
         link.handle(received)
         return self._await_result(pending, deadline)
 
-    def _start_call(
+    def _start_call[R](
         self, procedure: Procedure[..., R], args: bytes, deadline: float
     ) -> PendingCall[R]:
         core, link = self._core, self._link
@@ -102,7 +100,7 @@ class DatagramConnection(SharedConnection):
         _, message = self._core.encode(procedure, args)
         self._link.transmit(message)
 
-    def _await_result(self, pending: PendingCall[R], deadline: float) -> R:
+    def _await_result[R](self, pending: PendingCall[R], deadline: float) -> R:
         """Wait for a call to complete, and return its result.
 
         Meanwhile, receive all replies, and retransmit unanswered calls.

@@ -11,7 +11,7 @@ RPCSEC_GSS is such a flavor (RFC 2203 §5.3). The inner connection can be any wh
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import AuthError, RpcError
@@ -24,7 +24,6 @@ from rpcgen_py.runtime.transport.client.login import Login
 from rpcgen_py.runtime.transport.connection import CallFuture, Connection, forwarded, pack_arguments
 from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
 
-P = ParamSpec("P")
 R = TypeVar("R")
 
 
@@ -47,7 +46,7 @@ class WrappedConnection(Connection):
         self._login.after_fork()
         self._login_lock = ConnectionLock()
 
-    def call(self, procedure: Procedure[..., R], args: bytes, timeout: float | None = None) -> R:
+    def call[R](self, procedure: Procedure[..., R], args: bytes, timeout: float | None = None) -> R:
         notice_fork()
         deadline = monotonic() + (self.timeout if timeout is None else timeout)
         with self._hooks.begin(procedure) as observation:
@@ -59,7 +58,7 @@ class WrappedConnection(Connection):
             observation.succeed(result)
             return result
 
-    def submit(
+    def submit[**P, R](
         self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> CallFuture[R]:
         notice_fork()
@@ -70,7 +69,7 @@ class WrappedConnection(Connection):
         conclude = partial(self._conclude, attempt, pending, observation)
         return _WrappedCallFuture(self, pending, conclude)
 
-    def _conclude(
+    def _conclude[R](
         self,
         attempt: CallProcedure,
         pending: PendingCall[R],
@@ -93,7 +92,7 @@ class WrappedConnection(Connection):
             observation.succeed(pending.result)
             return pending.result
 
-    def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
+    def send[**P, R](self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
         notice_fork()
         packed = pack_arguments(procedure, self.limit, args, kwargs)
         with self._hooks.begin(procedure) as observation:
@@ -101,7 +100,7 @@ class WrappedConnection(Connection):
             self._inner.send(self._prepare(procedure, packed, observation, deadline))
             observation.succeed(None)
 
-    def wait(self, pending: PendingCall[R], timeout: float | None) -> R:
+    def wait[R](self, pending: PendingCall[R], timeout: float | None) -> R:
         result: R = self._inner.wait(pending, timeout)
         return result
 

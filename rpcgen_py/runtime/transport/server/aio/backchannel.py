@@ -6,7 +6,7 @@ The other end is `client.aio.callbacks`.
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import ConnectionClosedError, ReplyTimeout
@@ -18,9 +18,6 @@ from rpcgen_py.runtime.protocol.wrapped_core import WrappedCore, procedure_for_c
 from rpcgen_py.runtime.transport.connection import DEFAULT_TIMEOUT, AsyncConnection, pack_arguments
 from rpcgen_py.runtime.transport.server.aio.handlers import MAX_CALLBACKS
 from rpcgen_py.runtime.transport.sockets.waiting import clamp_delay
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _DISCONNECTED: Final = "the client has disconnected"
 
@@ -56,7 +53,7 @@ class Backchannel(AsyncConnection):
         """Fail the calls in progress, whose replies may be behind calls that cannot start."""
         self._core.disconnect("the server is overloaded; make fewer calls at once", ReplyTimeout)
 
-    async def call(
+    async def call[R](
         self,
         procedure: Procedure[..., R],
         args: bytes,
@@ -70,7 +67,7 @@ class Backchannel(AsyncConnection):
             observation.succeed(pending.get_result())
             return pending.result
 
-    async def _send_and_wait(self, pending: PendingCall[R], seconds: float) -> None:
+    async def _send_and_wait[R](self, pending: PendingCall[R], seconds: float) -> None:
         done = asyncio.Event()
         pending.notify = lambda _: done.set()
         self._core.expect_reply(pending)
@@ -86,7 +83,9 @@ class Backchannel(AsyncConnection):
             self._core.forget(pending)
             self._on_wait(-1)
 
-    async def send(self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs) -> None:
+    async def send[**P, R](
+        self, procedure: Procedure[P, R], *args: P.args, **kwargs: P.kwargs
+    ) -> None:
         packed = pack_arguments(procedure, self.limit, args, kwargs)
         with self._hooks.begin(procedure) as observation:
             self._check_open()

@@ -18,7 +18,7 @@ from contextvars import copy_context
 from enum import Enum
 from functools import partial
 from types import CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
     from rpcgen_py.runtime.protocol.server_core import ServerCore
     from rpcgen_py.runtime.transport.server.limits import Limits
-
-T = TypeVar("T")
 
 
 class DeferredReply(msgspec.Struct, eq=False, kw_only=True):
@@ -98,7 +96,7 @@ class _HandlerExit(NamedTuple):
     error: BaseException
 
 
-async def _catch_exit(handler: Awaitable[T]) -> T | _HandlerExit:
+async def _catch_exit[T](handler: Awaitable[T]) -> T | _HandlerExit:
     """Await a handler and return its result, or a `_HandlerExit` if it tries to exit."""
     try:
         return await handler

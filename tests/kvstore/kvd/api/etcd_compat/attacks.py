@@ -3,8 +3,6 @@
 An attack gets an `Attacker`, and leaves its connections open. The node may close them at any time.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

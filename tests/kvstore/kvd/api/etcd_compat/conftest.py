@@ -1,7 +1,5 @@
 """A cluster that serves etcd's API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

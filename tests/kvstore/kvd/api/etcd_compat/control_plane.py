@@ -1,7 +1,5 @@
 """The API server and the controllers of Kubernetes, and requests to that server."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """etcd's API in the test's own process, for a service on a fake node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvstore.kvd.api.etcd_compat.callers import ApiAccess

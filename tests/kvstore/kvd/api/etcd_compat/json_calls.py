@@ -1,7 +1,5 @@
 """Shorthands for JSON calls of etcd's API, and for their errors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvstore.kvd.service.accounts import hash_password

@@ -1,7 +1,5 @@
 """Callers that wait for a lock of etcd's API, and the queue that they form."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from itertools import count

@@ -1,7 +1,5 @@
 """Nodes that serve etcd's API, and JSON requests to them."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from base64 import b64decode, b64encode

@@ -1,7 +1,5 @@
 """Programs that log in with a name and a password."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

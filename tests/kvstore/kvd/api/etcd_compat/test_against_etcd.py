@@ -1,7 +1,5 @@
 """The same random requests to kvd and to etcd 3.5. To try others, set SUNRPC_KV_SEED."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Attacks on the HTTP port of a leader, while an honest client writes there."""
 
-from __future__ import annotations
-
 import http.client
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Access control: which clients may call etcd's API."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

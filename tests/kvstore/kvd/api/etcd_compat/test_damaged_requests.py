@@ -1,7 +1,5 @@
 """Corrupted or excess JSON and gRPC requests, which must not leak tasks, watches or memory."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterator
@@ -108,7 +106,7 @@ async def test_damaged_requests_leave_nothing_behind(
             async with asyncio.timeout(0.05):
                 while await reader.read(1 << 16):
                     pass
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             pass
         finally:
             writer.close()

@@ -1,7 +1,5 @@
 """The error that etcd chooses for an unusual request, or for one with several faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """`etcdctl` as a client of three nodes."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

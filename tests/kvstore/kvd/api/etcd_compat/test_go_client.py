@@ -1,7 +1,5 @@
 """A Go program that uses etcd's own client, and the recipes that come with it."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

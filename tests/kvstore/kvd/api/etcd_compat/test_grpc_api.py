@@ -1,7 +1,5 @@
 """etcd's API over gRPC, at the wire level. For a real client, see `test_etcdctl.py`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from unittest.mock import Mock

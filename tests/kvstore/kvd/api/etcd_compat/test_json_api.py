@@ -1,7 +1,5 @@
 """etcd's API in JSON, compared with the responses of etcd 3.5."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

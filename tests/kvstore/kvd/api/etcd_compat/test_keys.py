@@ -1,7 +1,5 @@
 """Ranges and transactions where etcd's rules are easy to miss, or where the store has a limit."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A control plane of Kubernetes, without kubelets, that keeps its data on three nodes."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """etcd's lock service. The expected answers are those of etcd 3.5."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

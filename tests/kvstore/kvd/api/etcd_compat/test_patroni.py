@@ -1,7 +1,5 @@
 """Patroni with two PostgreSQL servers. The store holds Patroni's leader lock."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Watches that get their events pushed, fall behind, and catch up, in the test's own event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager

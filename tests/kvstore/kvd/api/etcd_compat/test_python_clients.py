@@ -1,7 +1,5 @@
 """Two Python clients for etcd: `etcd3gw`, which speaks JSON, and `etcd3`, which speaks gRPC."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 import pytest

@@ -1,7 +1,5 @@
 """The work that a transaction of etcd's API causes before it reaches the store."""
 
-from __future__ import annotations
-
 import tracemalloc
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Translation of the store's errors into etcd's exact messages, which clients match on."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore._generated import kv

@@ -1,7 +1,5 @@
 """Calls wait while a node starts or has no leader, as etcd's clients expect."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import shutil

@@ -1,7 +1,5 @@
 """The rules that etcd's clients rely on when they watch, and when they resume a watch."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """An HTTP server for one handler, and a client that sends raw bytes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator

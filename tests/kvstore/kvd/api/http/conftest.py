@@ -1,7 +1,5 @@
 """Fixtures for the tests of the HTTP server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

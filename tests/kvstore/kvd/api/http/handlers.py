@@ -1,7 +1,5 @@
 """Handlers for the tests of the HTTP server."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvstore.kvd.api.http.messages import MAX_BODY, HttpResponse

@@ -1,11 +1,9 @@
 """An HTTP/2 client that lets a test wait for individual events."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from h2.connection import H2Connection
 from h2.events import (
@@ -17,8 +15,6 @@ from h2.events import (
     TrailersReceived,
 )
 from h2.exceptions import StreamClosedError
-
-E = TypeVar("E", bound=Event)
 
 
 class Http2Client:
@@ -46,7 +42,7 @@ class Http2Client:
     def flush(self) -> None:
         self._writer.write(self.http.data_to_send())
 
-    async def wait_for(self, event_type: type[E], stream_id: int = 0) -> E:
+    async def wait_for[E: Event](self, event_type: type[E], stream_id: int = 0) -> E:
         """Return the next event of this type, on stream `stream_id` (0 for any stream)."""
         while True:
             for event in self.events:

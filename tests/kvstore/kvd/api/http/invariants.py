@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001 (the invariants are about private state)
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """HTTP/1.1 over real sockets: persistent connections, streams, limits and hostile clients."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import closing

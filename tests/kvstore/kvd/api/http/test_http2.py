@@ -1,7 +1,5 @@
 """HTTP/2 over real sockets: concurrent requests, flow control, limits and hostile clients."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

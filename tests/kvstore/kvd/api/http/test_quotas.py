@@ -1,7 +1,5 @@
 """The time, memory, calls and connections that the clients of an HTTP server share."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import ssl

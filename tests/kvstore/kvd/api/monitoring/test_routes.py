@@ -1,7 +1,5 @@
 """/metrics, /livez and /readyz over real sockets."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

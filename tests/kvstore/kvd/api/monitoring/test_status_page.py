@@ -1,7 +1,5 @@
 """/ and /status.json over real sockets, and who may see key names."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Real etcd clusters on loopback, with data in the test's directory, and nodes that use them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

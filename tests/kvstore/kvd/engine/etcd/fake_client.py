@@ -1,7 +1,5 @@
 """A client of etcd with scripted watches, and methods and deadlines for calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any

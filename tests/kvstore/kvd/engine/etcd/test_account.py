@@ -1,7 +1,5 @@
 """Nodes with the account that docs/operations/etcd.md creates, on old and new versions of etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -4,8 +4,6 @@
 with another seed, set SUNRPC_KV_SEED.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """The client of etcd: members that fail, lost replies, and passwords."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Certificates for etcd: their renewal, and those that etcdctl accepts but our library does not."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

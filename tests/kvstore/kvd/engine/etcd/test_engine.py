@@ -1,7 +1,5 @@
 """The engine on etcd, without a kvd around it."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 The others belong to calls that kvd never makes: those that change members, users or the version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Watches and hot keys of real nodes, on the system's etcd and on one that reports its progress."""
 
-from __future__ import annotations
-
 import asyncio
 import grp
 import os

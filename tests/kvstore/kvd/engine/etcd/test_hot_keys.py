@@ -1,7 +1,5 @@
 """The cache in front of a model of etcd."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

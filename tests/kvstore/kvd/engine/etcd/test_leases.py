@@ -1,7 +1,5 @@
 """Listings of many leases, on a fake etcd that counts the calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """kvd with its data in a real etcd, as users and operators see it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

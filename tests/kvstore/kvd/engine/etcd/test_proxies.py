@@ -1,7 +1,5 @@
 """kvd behind etcd's two proxies."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

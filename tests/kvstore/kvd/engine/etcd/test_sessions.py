@@ -1,7 +1,5 @@
 """Changes that are sent again, to another engine in front of the same real etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Leases that end with their last key, in a real etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import patch

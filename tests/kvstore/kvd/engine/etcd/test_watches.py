@@ -1,7 +1,5 @@
 """Watches of etcd that clients continue poll by poll."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """AUTH_DH between rpcgen_py clients and servers, and interoperability with glibc."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Every client over streams: large messages, and connections that hang, end or fail."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

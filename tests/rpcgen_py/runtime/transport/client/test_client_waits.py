@@ -3,8 +3,6 @@
 The interruption is an exception raised by a signal handler, as with Ctrl-C or a job queue timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

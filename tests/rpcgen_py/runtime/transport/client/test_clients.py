@@ -1,7 +1,5 @@
 """Every client over every transport: concurrent calls, timeouts, and closing."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import time

@@ -1,7 +1,5 @@
 """The clients on Windows and macOS, as simulated by the `system` fixture."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """`on_connect`, and asyncio clients that subscribe in it and reconnect in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A lost call is resent if the server has certainly not read it, and never otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import socket

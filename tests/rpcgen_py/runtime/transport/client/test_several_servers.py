@@ -1,7 +1,5 @@
 """Clients with a list of servers, some of which are down, hung or unsuitable."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

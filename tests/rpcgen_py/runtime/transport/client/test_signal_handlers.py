@@ -1,7 +1,5 @@
 """Ctrl-C, or a signal handler that closes a blocking client, at each point of each operation."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -1,7 +1,5 @@
 """Clients abandon unresponsive servers and connections, but wait for slow ones."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """UDP clients with many calls at once: the window, lost datagrams, and servers that restart."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Clients that a program forgets to close."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -1,7 +1,5 @@
 """A UDP server whose replies the test sends."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Handlers that wait in a thread while their client disconnects."""
 
-from __future__ import annotations
-
 import os
 import threading
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Servers keep idle connections, because clients in C never connect again, and end dead ones."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Listening sockets on a host with other users."""
 
-from __future__ import annotations
-
 import socket
 import stat
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`Peer.owner`: the user whom the kernel names for a caller on this host."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

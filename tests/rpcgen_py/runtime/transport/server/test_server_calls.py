@@ -1,7 +1,5 @@
 """Calls to every server: batched and large ones, immediate and late replies, repeated calls."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

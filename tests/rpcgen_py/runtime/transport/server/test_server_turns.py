@@ -1,7 +1,5 @@
 """Calls that are slow to decode must not stall the event loop, however they arrive."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

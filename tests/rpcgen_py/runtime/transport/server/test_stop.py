@@ -1,7 +1,5 @@
 """Servers that are stopped from within, while other calls run."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

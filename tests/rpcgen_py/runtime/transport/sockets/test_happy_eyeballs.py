@@ -1,7 +1,5 @@
 """Host names with several addresses, some of which drop or reject all packets."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import gc

@@ -1,7 +1,5 @@
 """Host names, and the local port or socket from which clients call."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

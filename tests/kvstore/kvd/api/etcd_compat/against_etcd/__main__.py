@@ -5,8 +5,6 @@
 It stops at the first answer that is neither etcd's nor an error in docs/store/etcd-api.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

@@ -6,8 +6,6 @@
 - a full page with a limit, which may end early
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from difflib import unified_diff
 from itertools import groupby, islice

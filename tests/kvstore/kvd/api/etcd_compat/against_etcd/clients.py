@@ -1,7 +1,5 @@
 """A client that sends requests to kvd or etcd, over gRPC or as JSON."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from typing import Any, NamedTuple

@@ -4,12 +4,10 @@ An error counts only if the table in docs/store/etcd-api.md has its text, and if
 cause that the table names. So no error can excuse an ordinary request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore._generated import kv
 from kvstore.item import LEASE_OF_KEYS
@@ -17,8 +15,6 @@ from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.mvcc.command_results import LEASE_KEYS_MAX
 from tests.kvstore.cluster import ROOT
 from tests.kvstore.kvd.api.etcd_compat.against_etcd.requests import Request
-
-T = TypeVar("T")
 
 AskEtcd = Callable[[Request], Any]
 """A function that returns etcd's answer. Causes use it only to read."""
@@ -53,7 +49,7 @@ def _parts(message: Any) -> Iterator[Any]:
                 yield from _parts(part)
 
 
-def _parts_of_type(message: Any, part_type: type[T]) -> list[T]:
+def _parts_of_type[T](message: Any, part_type: type[T]) -> list[T]:
     return [part for part in _parts(message) if isinstance(part, part_type)]
 
 

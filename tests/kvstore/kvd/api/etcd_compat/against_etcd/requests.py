@@ -4,18 +4,14 @@ Most requests use a dozen keys, so that they meet each other. In some episodes, 
 thousands of keys, or values of the largest size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.item import LEASE_OF_KEYS
 from kvstore.kvd._generated import etcd_pb2 as pb
-
-T = TypeVar("T")
 
 _MAX, _MIN = (1 << 63) - 1, -(1 << 63)
 _EXTREMES = (-1, -2, _MIN, _MAX, _MAX - 1, 1 << 31, 1 << 32, (1 << 32) + 1)
@@ -114,7 +110,7 @@ class RandomRequests:
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
 
-    def _pick(self, *choices: T) -> T:
+    def _pick[T](self, *choices: T) -> T:
         return self._random.choice(choices)
 
     def _enum(self, count: int) -> Any:

@@ -1,7 +1,5 @@
 """A run of the same requests against two new stores."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from contextlib import ExitStack, closing
 from itertools import islice

@@ -1,7 +1,5 @@
 """New stores to compare, each in a process of its own."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

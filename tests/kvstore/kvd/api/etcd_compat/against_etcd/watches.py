@@ -1,7 +1,5 @@
 """A stream of watches, and the rules that its responses must follow however they are grouped."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import defaultdict

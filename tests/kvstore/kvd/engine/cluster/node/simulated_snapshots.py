@@ -1,7 +1,5 @@
 """Simulated nodes that only make snapshots and send them to each other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from typing import Any, Self, cast

@@ -1,7 +1,5 @@
 """A real node without peers, which runs in the test's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing

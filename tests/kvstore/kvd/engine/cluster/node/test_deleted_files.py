@@ -1,7 +1,5 @@
 """Files that are deleted or replaced while their node is running."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ Some tests fill a disk, either a simulated one or a real file system of 1 MiB. O
 thread that accesses the disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

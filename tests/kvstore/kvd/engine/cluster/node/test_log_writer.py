@@ -3,8 +3,6 @@
 It also measures whether the disk is fast enough for writes in the event loop's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import hashlib

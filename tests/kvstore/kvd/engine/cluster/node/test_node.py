@@ -1,7 +1,5 @@
 """The node's interface for services. It confirms only durable changes, and explains errors."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Recovery from a node's data directory after a shutdown or a crash."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Snapshots between two nodes, with simulated threads, disks and connections."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import closing

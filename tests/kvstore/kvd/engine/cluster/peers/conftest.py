@@ -3,8 +3,6 @@
 The fixtures are entered in the event loop of each test (`tests.support.plugins.asynchronous`).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

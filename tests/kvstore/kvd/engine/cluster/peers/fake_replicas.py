@@ -3,8 +3,6 @@
 The module also has helpers and Hypothesis strategies that create hello messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

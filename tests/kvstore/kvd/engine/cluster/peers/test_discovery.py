@@ -1,7 +1,5 @@
 """Cluster bootstrap: decisions under any order of events, and discovery over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Coroutine

@@ -1,7 +1,5 @@
 """Two processes on copies of one data directory, and nodes that have lost part of their log."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 The trust is limited to one connection, and to one incarnation of the peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Messages, calls and snapshots between members over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

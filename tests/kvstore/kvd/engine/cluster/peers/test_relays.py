@@ -1,7 +1,5 @@
 """A stranger at a member's address gains nothing by relaying handshakes to a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """Simulated replicas whose clock, disks and network are controlled by the test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """Automatic compaction of old revisions, with simulated time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Corruption checks: incremental hashing, comparison rounds, and finding the damaged node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -4,8 +4,6 @@ A node that hears from a leader promises not to vote for anyone else for one ele
 promise is not persisted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """Fairness: neither large ranges nor expensive changes keep a node from serving others."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from itertools import pairwise

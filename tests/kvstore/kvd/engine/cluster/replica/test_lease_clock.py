@@ -1,7 +1,5 @@
 """The replicated lease clock, which never runs ahead of real time, and the Unix time in the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.kvd._generated import command as commands

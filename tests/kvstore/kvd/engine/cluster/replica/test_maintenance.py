@@ -1,7 +1,5 @@
 """Automatic maintenance in a group of replicas, with simulated time."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator
 

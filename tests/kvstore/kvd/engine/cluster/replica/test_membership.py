@@ -1,7 +1,5 @@
 """Validation of membership changes by the leader. No accepted change may cost the quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Consistent reads: a reader never sees a state older than one already returned."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

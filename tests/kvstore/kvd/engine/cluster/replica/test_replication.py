@@ -3,8 +3,6 @@
 Retrying a change adds no log entry, whether the original is still in flight or already applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """A minority of distant followers, or of slow disks, delays neither writes nor reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import pytest

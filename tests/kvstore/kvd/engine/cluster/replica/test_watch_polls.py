@@ -1,7 +1,5 @@
 """The long polls of a replica: a change wakes those that watch its keys, and costs no others."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """Random calls of kv.x. They use few keys, so that they affect each other. Some are invalid."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple

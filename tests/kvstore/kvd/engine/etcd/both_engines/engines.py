@@ -1,7 +1,5 @@
 """The comparison of one node that stores its own data with two nodes in front of etcd."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 Each excuse checks the cause that the page names, so none covers an ordinary call.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The invariants of `ClientProtocol`, on a transport that only records the writes."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from unittest.mock import Mock

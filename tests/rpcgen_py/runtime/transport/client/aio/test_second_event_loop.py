@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 from contextlib import closing
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from rpcgen_py.runtime.transport.connection import AsyncConnection
-
-T = TypeVar("T")
 
 
 async def echo(connection: AsyncConnection) -> None:
@@ -38,7 +36,7 @@ async def connect_and_call(address: str) -> AsyncConnection:
 def test_second_event_loop_gets_its_own_connection(
     loop: str, transport: str, tmp_path: Path
 ) -> None:
-    def run(work: Coroutine[object, object, T]) -> T:
+    def run[T](work: Coroutine[object, object, T]) -> T:
         with asyncio.Runner(loop_factory=LOOPS[loop]) as runner:
             return runner.run(work)
 
@@ -57,7 +55,7 @@ def test_second_event_loop_gets_its_own_connection(
 def test_loop_is_closed_without_its_shutdown(loop: str, transport: str, tmp_path: Path) -> None:
     """Unlike `asyncio.run`, `close` gives the client no chance to close its socket."""
 
-    def run(work: Coroutine[object, object, T]) -> T:
+    def run[T](work: Coroutine[object, object, T]) -> T:
         with closing(LOOPS[loop]()) as event_loop:
             return event_loop.run_until_complete(work)
 

@@ -1,7 +1,5 @@
 """The cost of giving up, for calls that wait inside an asyncio client."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """Eagerly started coroutines, which behave as if in a task whether or not they suspend."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Handlers of every form, and connections passed from one asyncio server to another."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import subprocess

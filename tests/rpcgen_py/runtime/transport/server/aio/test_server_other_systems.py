@@ -1,7 +1,5 @@
 """The asyncio server on macOS and Windows, as simulated by the `system` fixture."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The threaded server's threads: limits, fairness, and shutdown."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The threaded server on macOS and Windows, as simulated by the `system` fixture."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path
