@@ -6,11 +6,9 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from functools import partial, wraps
 from threading import get_ident
 from types import FrameType
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import TYPE_CHECKING, NoReturn
 
 from _sunrpc_stdlib.guards.unentered import Unentered
-
-T = TypeVar("T")
 
 
 class LockContext[T](Unentered):
@@ -98,7 +96,7 @@ def _current_task() -> object:
     return None
 
 
-class FairLockContext(LockContext[T]):
+class FairLockContext[T](LockContext[T]):
     """A lock that each `with` or `async with` block acquires anew."""
 
     def __init__(

@@ -13,7 +13,7 @@ import asyncio
 from concurrent.futures import Future
 from threading import Thread
 from time import monotonic
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 from ipc_suite.base.text import as_bytes
 from ipc_suite.errors import IpcTimeout
@@ -21,7 +21,6 @@ from ipc_suite.errors import IpcTimeout
 if TYPE_CHECKING:
     from ipc_suite.channels.interface import MessageChannel, MessageClient
 
-T_co = TypeVar("T_co", covariant=True)
 
 _MAX_DIRECT_SIZE: Final = 1 << 14
 """Messages of up to this many bytes are sent without a thread, if there is room.
@@ -36,12 +35,12 @@ _POLL_INTERVAL: Final = 0.001
 """Seconds between polls of a transport that has no descriptor to wake the event loop."""
 
 
-class _Receiver(Protocol[T_co]):
-    def receive(self, timeout: float | None = None) -> T_co: ...
+class _Receiver[T](Protocol):
+    def receive(self, timeout: float | None = None) -> T: ...
     def fileno(self) -> int: ...
 
 
-async def receive_async[T_co](end: _Receiver[T_co], timeout: float | None = None) -> T_co:  # noqa: ASYNC109 (as in `receive`)
+async def receive_async[T](end: _Receiver[T], timeout: float | None = None) -> T:  # noqa: ASYNC109 (as in `receive`)
     """Call `end.receive` without blocking the loop. Cancelling this loses no message."""
     deadline = None if timeout is None else monotonic() + timeout
     while True:

@@ -67,7 +67,7 @@ def _find_matches(unit: ir.Unit, name: str) -> list[QualifiedProcedure]:
     return [
         procedure
         for procedure in procedures(unit)
-        if all(map(_has_name_or_number, reversed(procedure.parts()), reversed(parts)))
+        if all(map(_has_name_or_number, reversed(procedure.parts()), reversed(parts), strict=False))
     ]
 
 

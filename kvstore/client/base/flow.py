@@ -7,16 +7,12 @@ the three kinds of steps.
 """
 
 from collections.abc import Callable, Generator, Hashable
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
 from kvstore._generated import kv
 from rpcgen_py import Procedure
-
-R_co = TypeVar("R_co", covariant=True)
-Args = TypeVar("Args")
-Reply = TypeVar("Reply")
 
 READ: Final = 0
 """The call changes nothing, and can always be retried."""
@@ -75,9 +71,9 @@ def store_call[Args, Reply, R](
     return StoreCall(procedure, make_arguments, parse_reply, kind, freshness)
 
 
-class _Success(Protocol[R_co]):
+class _Success[R](Protocol):
     @property
-    def ok(self) -> R_co: ...
+    def ok(self) -> R: ...
 
 
 class _Failure(Protocol):

@@ -68,7 +68,7 @@ def update[R](
             old_values = [None if item is None else item.value for item in items]
             result = function(*old_values)
             results = _check_values(result, len(keys)) if has_several_keys else [result]
-            values = [*map(new_value, results, old_values)]
+            values = [*map(new_value, results, old_values, strict=True)]
             if keeper is not None and any(value is not None for value in values):
                 get_lease = keeper.renew if keeper.time_to_expiry(runner.clock()) else keeper.grant
                 yield from get_lease(runner, _check_deadline(runner, deadline))

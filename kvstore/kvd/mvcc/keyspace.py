@@ -216,7 +216,7 @@ class Keyspace:
             bisect_left(keys, lock_keys.PREFIX) : bisect_left(keys, lock_keys.END)
         ]:
             self.lock_queues.remove(newest_of(versions))
-        self._deleted.add_all(keys, list(map(_add_version, older, tombstones)))
+        self._deleted.add_all(keys, list(map(_add_version, older, tombstones, strict=True)))
         return tombstones
 
     def scan(

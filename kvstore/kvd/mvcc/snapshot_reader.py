@@ -248,7 +248,7 @@ class _Namespaces:
         if self._newest_items:
             raise MalformedSnapshotError("items of the base follow changes")
         keys, items = _items_of(part)
-        if not all(map(lt, chain((self._last_key,), keys), keys)):
+        if not all(map(lt, chain((self._last_key,), keys), keys, strict=False)):
             raise MalformedSnapshotError("the keys of the base are not in order")
         revisions = part.mod_revisions
         if not (
@@ -270,8 +270,8 @@ class _Namespaces:
             raise MalformedSnapshotError("a change has no key")
         self._add_history(part.mod_revisions, items)
         index = self._index
-        oldest_versions = list(map(index.setdefault, keys, items))
-        if not (all(part.key_versions) and all(map(is_, oldest_versions, items))):
+        oldest_versions = list(map(index.setdefault, keys, items, strict=True))
+        if not (all(part.key_versions) and all(map(is_, oldest_versions, items, strict=True))):
             for key, item, oldest in zip(keys, items, oldest_versions, strict=True):
                 if oldest is not item:
                     versions = index[key]
@@ -289,7 +289,7 @@ class _Namespaces:
             newest_items[-1].mod_revision if newest_items else max(self._compacted_revision, 1)
         )
         if revisions[-1] > self._revision or not all(
-            map(le, chain((newest_revision,), revisions), revisions)
+            map(le, chain((newest_revision,), revisions), revisions, strict=False)
         ):
             raise MalformedSnapshotError("a change is out of place")
         for revision, changed_items in groupby(items, attrgetter("mod_revision")):
@@ -354,5 +354,14 @@ def _items_of(columns: snapshot.snapshot_items) -> tuple[list[bytes], list[kv.kv
         created = modified  # unchanged keys can share one int object for both revisions
     keys = list(map(BytesIO(columns.keys).read, columns.key_sizes))
     values = map(BytesIO(columns.values).read, columns.value_sizes)
-    items = map(kv.kv_item, keys, values, created, modified, columns.key_versions, columns.leases)
+    items = map(
+        kv.kv_item,
+        keys,
+        values,
+        created,
+        modified,
+        columns.key_versions,
+        columns.leases,
+        strict=True,
+    )
     return keys, list(items)

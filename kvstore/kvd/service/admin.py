@@ -40,6 +40,8 @@ from rpcgen_py.errors import AuthError, AuthStat
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
+    from msgspec import Struct
+
     from kvstore.kvd.engine.cluster.node.node import Node
     from kvstore.kvd.engine.interface import Engine
     from kvstore.kvd.engine.results import MemberView
@@ -47,7 +49,7 @@ if TYPE_CHECKING:
     from kvstore.kvd.service.forwarding import LeaderForwarder
     from kvstore.kvd.service.health import Outage
     from kvstore.kvd.service.policy import CallContext
-    from kvstore.kvd.service.procedures import AnySpec, Args, ProcedureSpec, Reply
+    from kvstore.kvd.service.procedures import AnySpec, Arguments, ProcedureSpec
     from kvstore.kvd.service.requests import Request
     from rpcgen_py import Context, Identity
 
@@ -82,7 +84,7 @@ _SLICE_SECONDS: Final = 0.002
 """Seconds after which hashing pauses, so that other tasks can run."""
 
 
-def _method(
+def _method[Args: Arguments, Reply: Struct](
     spec: ProcedureSpec[Args, Reply],
 ) -> Callable[[AdminService, Args, Context], Awaitable[Reply]]:
     """Return the method for a procedure, which passes its calls to `AdminService._call`."""
@@ -183,7 +185,9 @@ class AdminService(admin.ADMIN_V1AsyncServer):
 
     # ------------------------------------------------------------------ every call
 
-    async def _call(self, spec: ProcedureSpec[Args, Reply], arg: Args, context: Context) -> Reply:
+    async def _call[Args: Arguments, Reply: Struct](
+        self, spec: ProcedureSpec[Args, Reply], arg: Args, context: Context
+    ) -> Reply:
         """Check a call, pass it to its handler, and return the reply.
 
         Raises `AuthError` unless the caller is an operator, or the call is open to all.

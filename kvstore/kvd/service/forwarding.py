@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from kvstore.kvd.engine.cluster.peers.calls import MemberCalls
     from kvstore.kvd.engine.cluster.peers.interfaces import ForwardedReply
     from kvstore.kvd.engine.interface import Engine
-    from kvstore.kvd.service.procedures import AnySpec, Args, ProcedureSpec, Reply
+    from kvstore.kvd.service.procedures import AnySpec, Arguments, ProcedureSpec
     from kvstore.kvd.service.requests import Request
     from rpcgen_py.lowlevel import Handler
 
@@ -159,7 +159,7 @@ class LeaderForwarder:
         self.start(request, future_callback(future), wait_for_leader=wait_for_leader)
         return await future
 
-    async def query_member(
+    async def query_member[Args: Arguments, Reply: Struct](
         self, node_id: int, spec: ProcedureSpec[Args, Reply], arg: Args, seconds: float
     ) -> Reply:
         """Call a member on behalf of this node, not of a client, and return the reply.

@@ -30,7 +30,7 @@ from hashlib import blake2b
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from types import MappingProxyType
-from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol
 
 from msgspec import Meta, Struct, convert, field
 
@@ -546,8 +546,7 @@ def _tables(document: dict[str, Any], name: str) -> list[dict[str, Any]]:
     return tables
 
 
-Element = TypeVar("Element")
-_Set = Annotated[frozenset[Element], Meta(min_length=1)]
+type _Set[Element] = Annotated[frozenset[Element], Meta(min_length=1)]
 _Name = Annotated[str, Meta(min_length=1)]
 _Number = Annotated[int, Meta(ge=0, lt=1 << 32)]
 _Key = str | Base64

@@ -8,7 +8,7 @@ command's result to the reply. `KvService` needs no handler for it.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Any, Final, Protocol, TypeVar, assert_never
+from typing import Any, Final, Protocol, assert_never
 
 from msgspec import Struct, msgpack
 
@@ -51,13 +51,8 @@ class Outcome(Protocol):
     def code(self) -> int: ...
 
 
-Args = TypeVar("Args", bound=Arguments)
-
-Reply = TypeVar("Reply", bound="Struct")
-
-
 @dataclass(frozen=True, slots=True)
-class ChangeSpec[Args: Arguments, Done: "CommandResult", Result: Outcome]:
+class ChangeSpec[Args: Arguments, Done: CommandResult, Result: Outcome]:
     """The conversions between a write call and its log command.
 
     `command` creates the log command from the call's arguments. `result` creates the call's result
@@ -71,7 +66,7 @@ class ChangeSpec[Args: Arguments, Done: "CommandResult", Result: Outcome]:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class ProcedureSpec[Args: Arguments, Reply: "Struct"]:
+class ProcedureSpec[Args: Arguments, Reply: Struct]:
     """One procedure.
 
     `procedure` has its name and number, and packs its arguments and replies. `reply` creates the
@@ -220,15 +215,11 @@ TABLE: Final[list[AnySpec]] = []
 """All rows. Each is a statement of its own below, so that mypy checks it."""
 
 
-Args_contra = TypeVar("Args_contra", contravariant=True)
-Reply_contra = TypeVar("Reply_contra", contravariant=True)
-
-
-class _Procedure(Protocol[Args_contra, Reply_contra]):
+class _Procedure[Args, Reply](Protocol):
     """A `Procedure`, in a form from which mypy can infer the type of its argument."""
 
-    def pack_args(self, arg: Args_contra, /) -> bytes: ...
-    def pack_result(self, reply: Reply_contra, limit: int, /) -> bytes: ...
+    def pack_args(self, arg: Args, /) -> bytes: ...
+    def pack_result(self, reply: Reply, limit: int, /) -> bytes: ...
 
 
 def _row[Args: Arguments, Reply: Struct, Result: Outcome, Done: CommandResult](

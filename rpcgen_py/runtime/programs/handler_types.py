@@ -12,10 +12,7 @@ from typing import TYPE_CHECKING, cast
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
     from concurrent.futures import Future
-    from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
-
-    P = ParamSpec("P")
-    R_co = TypeVar("R_co", covariant=True)
+    from typing import Any, Concatenate, Protocol, overload
 
     class _DeferredReply(Protocol):
         """A `DeferredReply`, which cannot be imported here because it belongs to the transports."""
@@ -23,35 +20,31 @@ if TYPE_CHECKING:
         def set_result(self, result: object) -> None: ...
         def abandon(self) -> None: ...
 
-    type _Outcome[R_co] = R_co | Awaitable[R_co] | Future[R_co] | _DeferredReply
+    type _Outcome[R] = R | Awaitable[R] | Future[R] | _DeferredReply
 
-    class _BoundMethod(Protocol[P, R_co]):
+    class _BoundMethod[**P, R](Protocol):
         """A bound method. Calls use the first signature, and overrides must fit both.
 
         The `Any` lets every override fit the first, while `await` still yields a checked result.
         """
 
         @overload
-        def __call__(
-            self, *args: P.args, **kwargs: P.kwargs
-        ) -> Coroutine[Any, Any, R_co] | Any: ...
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R] | Any: ...
         @overload
-        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> _Outcome[R_co]: ...  # type: ignore[overload-cannot-match]
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> _Outcome[R]: ...  # type: ignore[overload-cannot-match]
 
-    class _Method(Protocol[P, R_co]):
+    class _Method[**P, R](Protocol):
         """An unbound method. Overrides must fit `__call__` in Pyright, and `__get__` in mypy."""
 
-        def __call__(
-            self, handler: Any, /, *args: P.args, **kwargs: P.kwargs
-        ) -> _Outcome[R_co]: ...
+        def __call__(self, handler: Any, /, *args: P.args, **kwargs: P.kwargs) -> _Outcome[R]: ...
         @overload
         def __get__(
             self, handler: None, owner: type, /
-        ) -> _BoundMethod[Concatenate[Any, P], R_co]: ...
+        ) -> _BoundMethod[Concatenate[Any, P], R]: ...
         @overload
-        def __get__(self, handler: object, owner: type, /) -> _BoundMethod[P, R_co]: ...
+        def __get__(self, handler: object, owner: type, /) -> _BoundMethod[P, R]: ...
 
 
-def overridable(method: Callable[Concatenate[Any, P], Awaitable[R_co]]) -> _Method[P, R_co]:
+def overridable[**P, R](method: Callable[Concatenate[Any, P], Awaitable[R]]) -> _Method[P, R]:
     """Return `method` unchanged, with a type that lets a plain method override it."""
-    return cast("_Method[P, R_co]", method)
+    return cast("_Method[P, R]", method)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from kvstore.kvd.api.http.jobs import Job
     from kvstore.kvd.api.http.requests import HttpRequest
     from kvstore.kvd.service.kv_service import KvService
-    from kvstore.kvd.service.procedures import Args, ProcedureSpec
+    from kvstore.kvd.service.procedures import Arguments, ProcedureSpec
     from rpcgen_py import Peer
 
 LEADER_TIMEOUT: Final = 7.0
@@ -226,7 +226,9 @@ class ApiRequestContext:
         await self.service.watches.stopping.wait()
         raise node_stopping_error()
 
-    async def call(self, spec: ProcedureSpec[Args, Any], arg: Args, *accepted_codes: int) -> Any:
+    async def call[Args: Arguments](
+        self, spec: ProcedureSpec[Args, Any], arg: Args, *accepted_codes: int
+    ) -> Any:
         """Call a procedure of the service, and return its reply.
 
         Raises `ApiError` unless the code is KV_OK or one of `accepted_codes`. If the caller

@@ -17,7 +17,6 @@ from typing import (
     Literal,
     Protocol,
     TypedDict,
-    TypeVar,
     cast,
 )
 
@@ -43,7 +42,6 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.tls.session import TlsContexts
     from rpcgen_py.runtime.wire.address import Address
 
-T = TypeVar("T")
 
 EVICT_AFTER: Final = 5.0
 """Seconds without a call after which a connection can be closed to make room for another."""
@@ -282,7 +280,7 @@ class MemoryQuota[T]:
             return largest
 
 
-class BufferQuota(MemoryQuota[T]):
+class BufferQuota[T](MemoryQuota[T]):
     """The quota for the incomplete calls of a `Server`, whose threads can wait for room.
 
     Complete calls also take room while they wait for their turn. As they will free it by

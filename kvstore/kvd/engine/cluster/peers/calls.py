@@ -11,7 +11,6 @@ from typing import Final
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.cluster.peers.channels import MemberChannel
-from kvstore.kvd.engine.cluster.peers.connection import P, Result
 from kvstore.kvd.engine.cluster.replica.interfaces import HashedRange
 from kvstore.kvd.engine.interface import cancel_tasks
 from kvstore.kvd.engine.memory import Share
@@ -136,7 +135,7 @@ class MemberCalls:
         """Cancel all pending calls, except forwarded ones. Their callbacks are not called."""
         await cancel_tasks(*self._tasks)
 
-    def _start_call(
+    def _start_call[**P, Result](
         self,
         to: int,
         procedure: Procedure[P, Result],

@@ -6,7 +6,7 @@ import asyncio
 import socket
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.cluster.peers.handshake import (
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from rpcgen_py import Address, Procedure
     from rpcgen_py.lowlevel import PendingCall, TlsContexts
 
-P = ParamSpec("P")
-Result = TypeVar("Result")
 
 PEER_RECORD_MAX: Final = raft.ENTRY_DATA_MAX + (1 << 20)
 """Size in bytes of the largest record between nodes: the largest entry, with room for headers."""

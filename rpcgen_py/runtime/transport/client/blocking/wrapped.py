@@ -11,7 +11,7 @@ RPCSEC_GSS is such a flavor (RFC 2203 §5.3). The inner connection can be any wh
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any
 
 from _sunrpc_stdlib.forks import notice_fork
 from rpcgen_py.runtime.errors import AuthError, RpcError
@@ -23,8 +23,6 @@ from rpcgen_py.runtime.transport.client.blocking.sharing import ConnectionLock
 from rpcgen_py.runtime.transport.client.login import Login
 from rpcgen_py.runtime.transport.connection import CallFuture, Connection, forwarded, pack_arguments
 from rpcgen_py.runtime.transport.sockets.waiting import Waiter, run_blocking
-
-R = TypeVar("R")
 
 
 class WrappedConnection(Connection):
@@ -128,7 +126,7 @@ class WrappedConnection(Connection):
         return self._inner.call(attempt, attempt.args, deadline - monotonic())
 
 
-class _WrappedCallFuture(CallFuture[R]):
+class _WrappedCallFuture[R](CallFuture[R]):
     """A submitted call. The first request for its result calls `conclude(timeout)`."""
 
     __slots__ = ("_conclude",)
