@@ -95,7 +95,6 @@ def test_containers_have_cluster_key(containers: Containers) -> None:
         assert "0" not in containers.users(service)
 
 
-@pytest.mark.never_retried
 def test_cluster_survives_killed_member_and_node(containers: Containers) -> None:
     for number in (1, 2):
         services = f"etcd{number}", f"kvd{number}"

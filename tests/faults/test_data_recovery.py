@@ -13,8 +13,6 @@ import pytest
 from tests.faults.data_recovery import NEW, RUNBOOKS, STATES, Scenario, contents
 from tests.faults.network import CLIENT_HOST, Network, RemoteCluster, address, thread_on
 
-pytestmark = pytest.mark.never_retried
-
 
 @pytest.fixture(scope="module")
 def scenario(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scenario]:

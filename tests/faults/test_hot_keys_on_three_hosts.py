@@ -32,7 +32,6 @@ from tests.kvstore.cluster import within
 
 pytestmark = [
     pytest.mark.needs("hot keys", "namespaces", "other users"),
-    pytest.mark.never_retried,
     pytest.mark.slow,
 ]
 

@@ -23,7 +23,7 @@ from tests.faults.policies import changing_policy
 from tests.kvstore.cluster import within
 from tests.support.plugins.operation_counts import operation_counts
 
-pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 SOAK = int(os.environ.get("SUNRPC_KV_SOAK") or 0)
 SEED = int(os.environ.get("SUNRPC_KV_SEED") or SOAK)

@@ -109,7 +109,6 @@ def test_only_a_restore_lowers_the_revision(node: FakeNode, reader: CReader, cod
     assert is_linearizable == reader.get(b"k").is_hit == (code == kv.KV_FUTURE_REVISION)
 
 
-@pytest.mark.never_retried
 @pytest.mark.parametrize("has_copy", [False, True])
 @pytest.mark.parametrize("change", ["put", "gate", "eviction"])
 @pytest.mark.parametrize("bound", ["age", "revision"])
@@ -153,7 +152,6 @@ def test_node_catches_up_before_each_load(
     assert step > 5
 
 
-@pytest.mark.never_retried
 def test_random_damage_gives_no_wrong_value(node: FakeNode, reader: CReader) -> None:
     rng, memory = random.Random(2), node.segment.memory  # noqa: S311 (test data)
     assert reader.get(b"k").is_hit

@@ -113,7 +113,6 @@ def test_lock_shared_with_kvctl(c_builder: CBuilder, node: Kvd) -> None:
     node.ctl(*lock_command)
 
 
-@pytest.mark.never_retried
 def test_values_survive_kill(c_builder: CBuilder, tmp_path: Path) -> None:
     client = c_builder.client("kv")
     with Kvd(tmp_path) as node:

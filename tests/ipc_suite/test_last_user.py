@@ -33,7 +33,7 @@ from ipc_suite.cli.child_processes import scratch_name
 from tests.support.environment.ipc_packages import TRANSPORT_CASES, needs_sysv_ipc
 from tests.support.processes.breakpoints import fork, was_killed
 
-pytestmark = [pytest.mark.core, pytest.mark.never_retried]
+pytestmark = pytest.mark.core
 
 CLONE_NEWPID = 0x20000000
 

@@ -14,8 +14,6 @@ from tests.simulation.scenario import NodeScenario
 from tests.simulation.store import Nodes
 from tests.simulation.world import MS
 
-pytestmark = pytest.mark.never_retried
-
 MAX_SEEDS = 30
 """Most sequences of seeds need two or three."""
 

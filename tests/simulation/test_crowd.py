@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulation.crowd import Crowd
 
-pytestmark = [pytest.mark.never_retried, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 MIN_COUNTS = Counter(
     {

@@ -20,8 +20,6 @@ from tests.simulation.programs import lease_programs
 from tests.simulation.programs.cluster import THEMES, Programs, ProgramScenario
 from tests.simulation.world import SECOND, Violation
 
-pytestmark = pytest.mark.never_retried
-
 # Few random scenarios lose a lease while a program holds it, so this one aims at that.
 CONTESTED_LOCKS = ProgramScenario(
     programs=(lease_programs.hold_lock, lease_programs.hold_lock, *[lease_programs.hold_lease] * 3),

@@ -732,7 +732,6 @@ def test_list_objects_reports_size_and_users(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("other_users", [0, 1])
-@pytest.mark.never_retried
 def test_killed_user_leaves_usable_object(name: str, other_users: int) -> None:
     others = [share(name) for _ in range(other_users)]
     for _ in killed_at_each_step(lambda: share(name).close(), kind="line"):

@@ -80,7 +80,6 @@ def test_dispatcher_runs_jobs_by_priority(name: str, tmp_path: Path) -> None:
 
 
 @needs_posix_ipc
-@pytest.mark.never_retried
 def test_killed_job_runs_again(name: str) -> None:
     option = f"--name={name}"
     with running("dispatcher", option) as dispatcher:

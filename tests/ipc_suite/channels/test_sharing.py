@@ -19,7 +19,7 @@ from tests.ipc_suite.conftest import CODE
 from tests.support.environment.ipc_packages import TRANSPORT_CASES
 from tests.support.processes.breakpoints import every_step, fork, run_with_breakpoint
 
-pytestmark = [pytest.mark.parametrize("transport", TRANSPORT_CASES), pytest.mark.never_retried]
+pytestmark = pytest.mark.parametrize("transport", TRANSPORT_CASES)
 both_ways = pytest.mark.parametrize("to", ["server", "client"])
 STREAMS = {"unix", "tcp"}
 

@@ -86,7 +86,6 @@ def read(lock: ReadWriteLock, shared_data: memoryview) -> None:
 @pytest.mark.slow
 @EACH_STEP
 @pytest.mark.parametrize("work", [write, read])
-@pytest.mark.never_retried
 def test_lock_survives_killed_holder(
     name: str, shared_data: memoryview, work: object, kind: str
 ) -> None:
@@ -131,7 +130,6 @@ def test_sleepers_notice_dead_holder(name: str) -> None:
     os.close(writer)
 
 
-@pytest.mark.never_retried
 def test_slots_of_killed_readers_are_reused(name: str) -> None:
     lock = ReadWriteLock(name)
     readers = wait_queue.MAX_WAITERS // 2
@@ -205,7 +203,6 @@ def test_permit_has_one_holder_at_a_time(name: str, shared_data: memoryview) -> 
 
 @pytest.mark.slow
 @EACH_STEP
-@pytest.mark.never_retried
 def test_permits_of_killed_holders_are_released(name: str, kind: str) -> None:
     pool = FairSemaphore(name, 2)
 
@@ -224,7 +221,6 @@ def test_permits_of_killed_holders_are_released(name: str, kind: str) -> None:
     assert death_notices > 0
 
 
-@pytest.mark.never_retried
 def test_waiting_process_gets_permit_of_killed_holder(name: str) -> None:
     pool = FairSemaphore(name, 1)
     reader, writer = os.pipe()

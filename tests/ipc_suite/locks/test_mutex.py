@@ -134,7 +134,6 @@ def change(mutex: Mutex, shared_data: memoryview) -> None:
         shared_data[1] = (shared_data[1] + 1) % 256
 
 
-@pytest.mark.never_retried
 def test_mutex_of_killed_holder_is_released(name: str, shared_data: memoryview) -> None:
     """Kill the holder at any instruction. The next holder must see `owner_died`."""
     mutex = Mutex(name)
@@ -281,7 +280,6 @@ def test_condition_wait_ends_by_timeout_or_signal(name: str) -> None:
 
 
 @pytest.mark.parametrize("killed", ["sleeper", "notifier"])
-@pytest.mark.never_retried
 def test_condition_survives_killed_process(name: str, shared_data: memoryview, killed: str) -> None:
     """Kill a waiting or notifying process. Another pair must still be able to use the condition."""
     condition = Condition(name)
@@ -306,7 +304,6 @@ def test_condition_survives_killed_process(name: str, shared_data: memoryview, k
     helper()
 
 
-@pytest.mark.never_retried
 def test_killed_sleepers_do_not_block_notify(name: str, shared_data: memoryview) -> None:
     condition = Condition(name)
 

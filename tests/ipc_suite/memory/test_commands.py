@@ -20,7 +20,6 @@ def leftovers(name: str) -> list[Path]:
     return list(DIRECTORY.glob(f"ipc_suite.*.ipc_suite-{name}-*"))
 
 
-@pytest.mark.never_retried
 def test_ring_command_loses_no_message() -> None:
     process = run("ring", "--buffer-size=64KiB", "--iterations=9k", "-o", "json")
     rows = json.loads(process.stdout)
@@ -32,7 +31,6 @@ def test_ring_command_loses_no_message() -> None:
     assert too_large.returncode == 2
 
 
-@pytest.mark.never_retried
 def test_spsc_command_loses_no_item() -> None:
     process = run("spsc", "--iterations=70k", "-o", "json")  # more than a lock-based queue can hold
     rows = json.loads(process.stdout)

@@ -115,7 +115,6 @@ def test_unclosed_table_keeps_its_data(name: str) -> None:
 
 
 @EACH_STEP
-@pytest.mark.never_retried
 def test_killed_writer_leaves_valid_table(name: str, kind: str) -> None:
     initial = {b"a": b"1", b"b": b"2", b"c": b"3"}
 
@@ -144,7 +143,6 @@ def test_killed_writer_leaves_valid_table(name: str, kind: str) -> None:
         assert {*reached_stages} == {0, 1, 2, 3}
 
 
-@pytest.mark.never_retried
 def test_concurrent_updates_are_not_lost(name: str) -> None:
     with HashTable(name) as table:
 
@@ -237,7 +235,6 @@ def test_closed_segment_stays_attached_for_views(name: str) -> None:
 
 
 @needs_sysv_ipc
-@pytest.mark.never_retried
 def test_temporary_segment_of_killed_process_is_replaced(name: str) -> None:
     argv = [sys.executable, "-c", CREATE_SEGMENT_AND_DIE, name]
     key = int(subprocess.run(argv, stdout=subprocess.PIPE, check=False).stdout)

@@ -115,7 +115,6 @@ def lose_links(path: Path) -> None:
 
 
 @EACH_STEP
-@pytest.mark.never_retried
 def test_sync_settles_change_of_killed_writer(tmp_path: Path, reboot: Reboot, kind: str) -> None:
     """The data that readers saw at a `sync` must stay, although the log may say otherwise."""
     path = tmp_path / "data"

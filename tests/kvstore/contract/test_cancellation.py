@@ -21,8 +21,6 @@ from tests.kvstore.client.interruptions import CODE, IS_SOAK, ignore_dropped_int
 from tests.kvstore.contract.conftest import Nodes
 from tests.support.processes.breakpoints import run_with_breakpoints
 
-pytestmark = pytest.mark.never_retried
-
 ROUNDS = 200 if IS_SOAK else 8
 TTL = 3600.0
 OLD, NEW = b"old", b"new"

@@ -51,7 +51,6 @@ def count_writes(cluster: Cluster) -> int:
     return item.key_version if item else 0
 
 
-@pytest.mark.never_retried
 @pytest.mark.parametrize(
     ("faults", "code", "text", "writes"),
     [

@@ -1,13 +1,12 @@
 """Shorthand constructors for the records in raft.x, with defaults for most fields."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore.kvd._generated import raft
 from kvstore.kvd.raft.messages import Message
 
 Nodes = tuple[int, ...]
-Kind = TypeVar("Kind", bound=Message)
 
 _DEFAULTS = {
     "entries": (), "read_id": b"", "is_pre_vote": False, "is_granted": False,

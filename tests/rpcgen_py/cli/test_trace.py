@@ -378,7 +378,6 @@ def test_file_is_private(tmp_path: Path, exists: bool) -> None:
 
 
 @pytest.mark.needs("other users", "socket owners")
-@pytest.mark.never_retried
 @pytest.mark.parametrize("transport", ["tcp", "udp", "unix"])
 def test_proxy_on_loopback_refuses_another_user(tmp_path: Path, transport: str) -> None:
     with running(path=tmp_path / "socket") as server:
@@ -399,7 +398,6 @@ def test_proxy_on_loopback_refuses_another_user(tmp_path: Path, transport: str) 
 
 
 @pytest.mark.needs("other users", "socket owners")
-@pytest.mark.never_retried
 def test_another_user_reaches_a_third_users_server_without_our_identity(tmp_path: Path) -> None:
     with stranger(61003):
         server = socket.create_server(("127.0.0.1", 0))

@@ -162,7 +162,6 @@ def numbers(declaration: QualifiedProcedure) -> tuple[int, int, int]:
 
 
 @pytest.mark.slow
-@pytest.mark.never_retried  # a rerun would get other inputs
 def test_random_values_are_shown(unit: ir.Unit, tmp_path: Path) -> None:
     scripts = [tshark.write_dissector(unit, tmp_path)]
     names = tshark.filter_names(scripts, "torture_prog")

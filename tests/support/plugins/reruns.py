@@ -1,14 +1,21 @@
-"""The failures that pytest-rerunfailures must not retry.
+"""The failures that pytest-rerunfailures may retry.
 
-A failed test runs once more, so that a busy machine doesn't decide the result. It runs in the same
-process, where it fails again if an earlier test has left the state that broke it. pyproject.toml
-has the delay and the limit.
+A test runs once more if it is marked `timed` or ran out of time, because a busy machine can explain
+that. Any other failure may be a race, which a rerun would hide. Only the core, outside CI, retries
+those too, since it must pass for a newcomer on any machine.
+
+The rerun is in the same process, where it fails again if an earlier test has left the state that
+broke it. pyproject.toml has the delay and the limit.
 """
 
+import os
 from collections.abc import Generator
+from subprocess import TimeoutExpired
 
 import pytest
 import pytest_rerunfailures
+
+from rpcgen_py.errors import ReplyTimeout
 
 # A test that crashes its worker is never retried. To track such tests, the plugin would start a
 # server thread, even with -n0, and Python warns of every fork while another thread runs.
@@ -20,8 +27,15 @@ class FinalError(pytest.fail.Exception):
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.get_closest_marker("never_retried"):
-        item.add_marker(pytest.mark.flaky(reruns=0))
+    option = item.config.option
+    is_newcomer = option.core and not os.environ.get("CI")
+    if option.reruns and not (is_newcomer or item.get_closest_marker("timed")):
+        item.add_marker(pytest.mark.flaky(reruns=option.reruns, condition=_is_timeout))
+
+
+def _is_timeout(error: BaseException | None) -> bool:
+    """Judge the error alone. `only_rerun` would also accept an assertion in an `except` block."""
+    return isinstance(error, TimeoutError | TimeoutExpired | ReplyTimeout)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

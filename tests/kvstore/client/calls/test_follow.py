@@ -92,7 +92,6 @@ def test_end_of_transaction_is_marked(
         ]
 
 
-@pytest.mark.never_retried
 def test_compaction_between_pages_loses_no_key(store: Any, writer: Store) -> None:
     events = store.follow(prefix="k")
     assert len(events.poll()) == 4  # the first page: `MAX_ITEMS` of the fake cluster

@@ -85,7 +85,6 @@ def test_holder_is_notified_when_key_is_deleted(kvd: Kvd, connect: Connect, kind
             assert next_lock.revision > held_lock.revision
 
 
-@pytest.mark.never_retried
 def test_released_lock_is_not_reported_as_lost(kvd: Kvd, connect: Connect) -> None:
     notifications: list[str] = []
     with connect(kvd.server) as store:
@@ -100,7 +99,6 @@ def test_released_lock_is_not_reported_as_lost(kvd: Kvd, connect: Connect) -> No
 @pytest.mark.parametrize(
     ("words", "code"), [(["lock"], ExitCode.FAILED), (["elect"], ExitCode.UNAVAILABLE)]
 )
-@pytest.mark.never_retried
 def test_kvctl_ends_when_lock_is_lost(kvd: Kvd, words: list[str], code: int) -> None:
     """`lock` can run another program, so it reports its own failures with a rare exit code."""
     proposal = ["me"] if words == ["elect"] else []

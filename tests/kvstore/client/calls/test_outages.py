@@ -152,7 +152,6 @@ def test_timeout_applies_during_outage(cluster: Cluster, connect: Any) -> None:
                 call()
 
 
-@pytest.mark.never_retried
 def test_client_queues_again_after_lost_lease(cluster: Cluster, connect: Any) -> None:
     """Revoke the lease in the cluster, as if only this client had been cut off."""
     with (

@@ -180,7 +180,6 @@ def test_pause_after_conflict_leaves_time_for_next_attempt(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("exactly_once", [True, False])
-@pytest.mark.never_retried
 def test_lost_reply_is_not_a_conflict(
     cluster: Cluster, connect: Connect, exactly_once: bool
 ) -> None:

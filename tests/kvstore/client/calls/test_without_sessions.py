@@ -15,7 +15,6 @@ Connect = Callable[..., Any]
 
 
 @pytest.mark.parametrize("kind", ["lock", "election"])
-@pytest.mark.never_retried
 def test_lock_keeps_its_place_after_lost_reply(
     cluster: Cluster, connect: Connect, kind: str
 ) -> None:

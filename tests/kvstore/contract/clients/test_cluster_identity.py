@@ -18,8 +18,6 @@ from tests.kvstore.contract.clients.scenes import MEMORY, RAFT, Scene, fails, sc
 from tests.support.environment.host_names import HOSTS
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.never_retried
-
 KVD_THAT_STAYS_NEW = """
 import sys
 from kvstore.kvd import entry_point

@@ -42,7 +42,6 @@ def lose_everywhere(scene: Scene, procedure: str, loss: Loss) -> None:
 
 @scenario()
 @pytest.mark.parametrize("loss", ["call", "reply"])
-@pytest.mark.never_retried
 def test_write_is_retried_with_the_same_number(scene: Scene, loss: Loss) -> None:
     lose_everywhere(scene, "KV_SESSION_OPEN", loss)
     lose_everywhere(scene, "KV_PUT", loss)
@@ -64,7 +63,6 @@ def test_transient_errors_and_failed_nodes_are_retried_elsewhere(scene: Scene) -
 
 
 @scenario("conditions")
-@pytest.mark.never_retried
 def test_retried_write_gets_the_result_of_its_first_attempt(scene: Scene) -> None:
     client = scene.connect()
     for ttl in (0, 600):
@@ -104,7 +102,6 @@ def test_evicted_session_is_replaced(scene: Scene) -> None:
 
 
 @scenario(on=MEMORY)
-@pytest.mark.never_retried
 def test_doubtful_write_is_not_repeated_in_a_new_session(scene: Scene) -> None:
     client = scene.connect()
     scene.proxies[0].intercept("KV_PUT", scene.evict_sessions, lose="reply")
@@ -120,7 +117,6 @@ def test_doubtful_write_is_not_repeated_in_a_new_session(scene: Scene) -> None:
 
 @scenario(on=MEMORY)
 @pytest.mark.parametrize("faults", ["denied", "busy denied", "unknown_result denied"])
-@pytest.mark.never_retried
 def test_denial_is_returned_at_once_with_the_outcome(scene: Scene, faults: str) -> None:
     proxy, node = scene.proxies[0], scene.memory.nodes[0]
     proxy.intercept("KV_PUT", lambda: node.faults.extend(faults.split()))
@@ -195,7 +191,6 @@ def test_next_write_cancels_one_that_timed_out(scene: Scene) -> None:
 
 
 @scenario(on=REAL)
-@pytest.mark.never_retried
 def test_each_write_counts_once_while_leaders_are_killed(scene: Scene) -> None:
     """A node executes a put of each client, and dies before any of them has the reply."""
     cluster, rounds = scene.engine.cluster, 2
@@ -229,7 +224,6 @@ def test_delete_tells_whether_the_key_existed(scene: Scene) -> None:
 
 @scenario("delete")
 @pytest.mark.parametrize("loss", ["call", "reply"])
-@pytest.mark.never_retried
 def test_delete_is_retried_with_the_same_number(scene: Scene, loss: Loss) -> None:
     scene.witness.put(scene.key, "v")
     lose_everywhere(scene, "KV_DELETE", loss)
@@ -241,7 +235,6 @@ def test_delete_is_retried_with_the_same_number(scene: Scene, loss: Loss) -> Non
 
 @scenario("delete")
 @pytest.mark.parametrize("fault", ["closes", "hangs"])
-@pytest.mark.never_retried
 def test_retried_delete_spares_a_newer_value(scene: Scene, fault: str) -> None:
     first = scene.proxies[0]
 
@@ -258,7 +251,6 @@ def test_retried_delete_spares_a_newer_value(scene: Scene, fault: str) -> None:
 
 
 @scenario("delete", on=MEMORY)
-@pytest.mark.never_retried
 def test_doubtful_delete_is_not_repeated_in_a_new_session(scene: Scene) -> None:
     scene.witness.put(scene.key, "v")
     scene.proxies[0].intercept("KV_DELETE", scene.evict_sessions, lose="reply")
@@ -276,7 +268,6 @@ def test_lock_key_is_not_deleted(scene: Scene) -> None:
 
 
 @scenario("delete", on=REAL)
-@pytest.mark.never_retried
 def test_delete_finds_its_key_although_the_leader_is_killed(scene: Scene) -> None:
     cluster = scene.engine.cluster
     scene.witness.put(scene.key, "v")
@@ -307,7 +298,6 @@ def full_etcd(directory: Path) -> Iterator[EtcdNodes]:
 
 
 @scenario("delete", on=ETCD)
-@pytest.mark.never_retried
 def test_delete_needs_no_session_if_etcd_is_full(scene: Scene) -> None:
     proxy = scene.add_proxy(scene.engine.shared("full", full_etcd).servers)
     client = scene.connect(proxy.address)

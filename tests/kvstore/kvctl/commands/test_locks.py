@@ -380,7 +380,6 @@ def test_background_jobs_outlive_finished_command(kvd: Kvd) -> None:
 
 
 @pytest.mark.parametrize("script", COMMAND_SCRIPTS.values(), ids=COMMAND_SCRIPTS)
-@pytest.mark.never_retried
 @pytest.mark.slow_repetitions
 def test_lost_lock_ends_all_processes(kvd: Kvd, script: str) -> None:
     with running_under_lock(kvd, "lost", script) as process:
@@ -416,7 +415,6 @@ os._exit(0)
 """A program that keeps forking, and moves to a new process id each time."""
 
 
-@pytest.mark.never_retried
 def test_lost_lock_ends_forking_program(kvd: Kvd) -> None:
     script = f"{shlex.quote(sys.executable)} -S -c '{FORKING_PROGRAM}' & exec sleep 300"
     with running_under_lock(kvd, "forking", script) as process:
@@ -758,7 +756,6 @@ def test_command_reads_terminal_in_substitution(terminal: Terminal) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.never_retried
 def test_fg_after_lost_lock_ends_command(kvd: Kvd, terminal: Terminal) -> None:
     terminal.type(f"{KVCTL} lock --ttl=300 late sh -c 'echo at wo''rk; read x; echo got $x'\n")
     terminal.wait_for("at work\n")

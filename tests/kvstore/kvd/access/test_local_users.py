@@ -39,7 +39,7 @@ from tests.support.environment.ports import free_ports
 from tests.support.environment.sandbox import SANDBOX
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.needs("socket owners"), pytest.mark.slow, pytest.mark.never_retried]
+pytestmark = [pytest.mark.needs("socket owners"), pytest.mark.slow]
 
 as_others = pytest.mark.needs("other users")
 

@@ -15,8 +15,6 @@ from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.support.environment.ports import free_ports
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.never_retried
-
 SEED = 2
 """A seed that finds each mutant within two policies, so the quick run covers their rules."""
 

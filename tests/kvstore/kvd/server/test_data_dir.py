@@ -84,7 +84,6 @@ def test_empty_log_counts_only_for_joining_node(
     assert open_and_close(tmp_path).cluster_id == CLUSTER_ID
 
 
-@pytest.mark.never_retried
 def test_lost_log_is_detected_before_start_is_counted(tmp_path: Path) -> None:
     """The file `directory-id` holds the start counter, so a failed start must not change it."""
     open_and_close(tmp_path)

@@ -85,7 +85,6 @@ def test_segment_is_readable_by_own_user(tmp_path: Path) -> None:
 
 
 @pytest.mark.core
-@pytest.mark.never_retried
 def test_hits_are_never_stale_while_key_changes(tmp_path: Path) -> None:
     acknowledged = [0]
     values_hit: set[int] = set()

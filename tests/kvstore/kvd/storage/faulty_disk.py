@@ -19,7 +19,7 @@ from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal
 
 from kvstore.kvd.storage.vfs import OsVfs
 
@@ -362,14 +362,12 @@ class FaultyFile:
         self._open = False
 
 
-T = TypeVar("T")
-
 Fault = Literal["crash_in", "sync_fails_in"]
 
-Scenario = Callable[[FaultyDisk, list[T]], object]
+type Scenario[T] = Callable[[FaultyDisk, list[T]], object]
 """A workload. It keeps the list up to date with the states that a crash could leave on disk."""
 
-Verify = Callable[[FaultyDisk, list[T]], None]
+type Verify[T] = Callable[[FaultyDisk, list[T]], None]
 """A check that the disk is in one of the possible states, and is still usable."""
 
 

@@ -374,7 +374,6 @@ def test_replaced_log_is_rejected(cluster_id: int) -> None:
 @pytest.mark.parametrize(
     ("entries", "state"), [([], VOTE), ([entry(1)], raft.hard_state(term=5, vote=0, commit=0))]
 )
-@pytest.mark.never_retried
 def test_joining_node_may_lose_empty_log(entries: list[raft.entry], state: raft.hard_state) -> None:
     disk = new_disk()
     for _ in range(2):
@@ -405,7 +404,6 @@ def test_interrupted_start_may_form_another_cluster() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_power_lost", [True, False])
 @pytest.mark.parametrize("initial_cluster", [FOUNDING, JOINING])
-@pytest.mark.never_retried
 def test_start_succeeds_after_any_crash(
     initial_cluster: InitialCluster, *, is_power_lost: bool
 ) -> None:
@@ -569,7 +567,6 @@ def append_and_kill(disk: FaultyDisk, values: list[bytes]) -> list[raft.entry]:
     + [(damage, True) for damage in (flip, cut, remove)],
 )
 @given(first=VALUES, second=VALUES, random=st.randoms(use_true_random=False))
-@pytest.mark.never_retried
 def test_damage_loses_no_data_silently(
     damage: Damage, first: list[bytes], second: list[bytes], random: Random, *, power_fails: bool
 ) -> None:

@@ -198,7 +198,6 @@ def test_flood_of_callbacks_does_not_affect_calls(how: str) -> None:
     assert 0 < rejection_count <= MAX_UNSENT_REJECTIONS + in_buffer
 
 
-@pytest.mark.never_retried
 @pytest.mark.parametrize("how", CALLS)
 @pytest.mark.parametrize("is_rejected_first", [False, True])
 @pytest.mark.parametrize("transport", ["tcp", "unix"])

@@ -148,7 +148,6 @@ def test_controllers_manage_a_deployment(kubernetes: ControlPlane) -> None:
     check_controllers(kubernetes)
 
 
-@pytest.mark.never_retried
 def test_killed_leader_loses_no_change(kubernetes: ControlPlane, cluster: ApiCluster) -> None:
     events = Collection(kubernetes, "events")
     names = (f"a{number:05}" for number in count())

@@ -505,7 +505,6 @@ def resetting_server(reply_count: int) -> Iterator[tuple[str, list[bytes]]]:
 
 
 @pytest.mark.parametrize("reply_count", [0, 3])
-@pytest.mark.never_retried
 def test_lost_call_is_not_retried(connect: Connecting, reply_count: int) -> None:
     with resetting_server(reply_count) as (address, executed), connect(address) as client:
         for _ in range(reply_count):

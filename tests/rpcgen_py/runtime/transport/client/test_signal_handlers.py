@@ -36,8 +36,6 @@ from tests.rpcgen_py.runtime.transport.service import ECHO, SILENT, Service
 from tests.rpcgen_py.runtime.transport.signing import Signing, SigningServer
 from tests.support.processes.breakpoints import run_with_breakpoint
 
-pytestmark = pytest.mark.never_retried
-
 # An exception in `contextlib` can leave a generator suspended, whose cleanup runs when it is freed.
 CODE = (*rpcgen_py.__path__, *_sunrpc_stdlib.__path__, contextlib.__file__)
 

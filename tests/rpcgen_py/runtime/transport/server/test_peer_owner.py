@@ -17,7 +17,7 @@ from tests.rpcgen_py.runtime.transport.harness import hosting, reset_at_close
 from tests.support.environment.other_users import stranger
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.needs("socket owners"), pytest.mark.never_retried]
+pytestmark = pytest.mark.needs("socket owners")
 
 IPV6 = pytest.mark.needs("::1")
 

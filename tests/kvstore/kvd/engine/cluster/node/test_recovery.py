@@ -216,7 +216,6 @@ def point(index: int, term: int) -> raft.snapshot_metadata:
         pytest.param(11, 4, 3, id="earlier-entry-differs"),
     ],
 )
-@pytest.mark.never_retried
 def test_log_is_replaced_after_any_crash(index: int, term: int, vote: int) -> None:
     """Crash at every step. The vote of the current term must never be lost."""
     for crash_step in count():

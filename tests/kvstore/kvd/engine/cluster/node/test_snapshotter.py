@@ -215,7 +215,6 @@ def test_entries_after_sent_snapshot_are_kept(seed: int) -> None:
 
 @pytest.mark.parametrize("is_power_lost", [False, True])
 @pytest.mark.parametrize("seed", range(12))
-@pytest.mark.never_retried
 @pytest.mark.slow_repetitions
 def test_follower_crashes_during_transfer(seed: int, *, is_power_lost: bool) -> None:
     world, leader, follower = create_world(seed, entry_count=100)

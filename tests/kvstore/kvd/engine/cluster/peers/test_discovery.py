@@ -383,7 +383,6 @@ def events(kinds: list[str]) -> st.SearchStrategy[list[tuple[str, int, int]]]:
 
 @settings(max_examples=200)
 @given(events(["lose", "restart", "wipe"]))
-@pytest.mark.never_retried
 def test_lost_directory_never_forms_second_cluster(steps: list[tuple[str, int, int]]) -> None:
     world = SimulatedCluster(3)
     for kind, index, peer_index in steps:

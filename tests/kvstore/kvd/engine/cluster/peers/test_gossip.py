@@ -170,7 +170,6 @@ async def restart_second_member(three_members: ThreeMembers) -> None:
         ((3, 90), (1, 0), True),
     ],
 )
-@pytest.mark.never_retried
 async def test_node_notices_lost_entries(
     three_members: ThreeMembers,
     before: tuple[int, int],
