@@ -13,7 +13,7 @@ from kvstore.kvd.raft.messages import Message
 from kvstore.kvd.raft.options import RaftOptions, SavedLog
 from kvstore.kvd.raft.output import ReadPermit, Write
 from tests.kvstore.kvd.raft.invariants import CheckedRaft
-from tests.kvstore.kvd.records import Kind, entry, member_change, members, message
+from tests.kvstore.kvd.records import entry, member_change, members, message
 
 NO_MEMBERS = members()
 TIMEOUT = 10
@@ -132,7 +132,7 @@ def tell(core: Raft, kind: type[Message], from_: int = 2, **fields: Any) -> None
     core.receive(message(kind, 1, from_, **{"term": core.term} | fields))
 
 
-def sent(core: Raft, kind: type[Kind], to: int = 2) -> list[Kind]:
+def sent[Kind: Message](core: Raft, kind: type[Kind], to: int = 2) -> list[Kind]:
     return [item for item in settle(core) if isinstance(item, kind) and item.to == to]
 
 
