@@ -13,8 +13,8 @@ def system_name() -> str:
     return names.get(sys.platform, sys.platform)
 
 
-def install_command(extra: str) -> str:
-    """Return the command that installs the packages of an extra.
+def install_advice(extra: str) -> str:
+    """Return the end of an error message, which names an extra and a command that installs it.
 
     The command names these packages instead of `sunrpc-kv[EXTRA]`, so that it also works for a
     checkout or a wheel.
@@ -26,10 +26,10 @@ def install_command(extra: str) -> str:
     try:
         requirements = requires("sunrpc-kv") or []
     except PackageNotFoundError:  # not installed: Python imports the source directory
-        return f"pip install '.[{extra}]'"
+        return f"install the '{extra}' extra: pip install '.[{extra}]'"
     pattern = re.compile(rf"([^; ]+) *;.*\bextra == .{extra}\W")
     matches = filter(None, map(pattern.match, requirements))
-    return shlex.join(["pip", "install", *(match[1] for match in matches)])
+    return f"install the '{extra}' extra: pip install {shlex.join(match[1] for match in matches)}"
 
 
 def report_missing_package(program: str, error: ModuleNotFoundError) -> int:
@@ -40,8 +40,8 @@ def report_missing_package(program: str, error: ModuleNotFoundError) -> int:
     extra = _EXTRAS.get(str(error.name).partition(".")[0])
     if extra is None:
         raise error
-    install = install_command(extra)
-    sys.stderr.write(f"{program}: the Python package {error.name} is missing; run: {install}\n")
+    advice = install_advice(extra)
+    sys.stderr.write(f"{program}: the Python package {error.name} is missing; {advice}\n")
     return 1
 
 

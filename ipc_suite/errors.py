@@ -13,7 +13,7 @@ _REQUIREMENTS: Final = {
     "posix_ipc": "posix_ipc (it may need a C compiler)",
     "sysv_ipc": "sysv_ipc (it may need a C compiler)",
 }
-"""The packages that may be missing. Errors name only one, since the others may have no wheel."""
+"""The packages that may be missing. Errors also name it alone, since the extra needs a compiler."""
 
 
 class IpcError(Exception):
@@ -65,5 +65,5 @@ def importing_for(subject: str) -> Iterator[None]:
             raise
         raise MissingPackageError(
             f"{subject}: the Python package {error.name} is missing; "
-            f"run: pip install {_REQUIREMENTS[error.name]}"
+            f"install the 'ipc' extra, or run: pip install {_REQUIREMENTS[error.name]}"
         ) from None

@@ -47,7 +47,7 @@ def run(*, quick: bool) -> Section:
         if is_installed("sysv_ipc"):
             comparisons.append(blur(directory, quick=quick))
         else:
-            print("blur: left out; run: pip install sysv_ipc", file=sys.stderr)
+            print("blur: left out; install the 'ipc' extra", file=sys.stderr)
     rows = [comparison.row for comparison in comparisons]
     ratios = {comparison.name: comparison.ratio for comparison in comparisons}
     figures = {figure: ratios[row] for figure, row in FIGURES.items()}

@@ -64,7 +64,7 @@ def test_new_dh_key_can_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 def test_missing_pycryptodome_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "Crypto.py").write_text("")  # shadows pycryptodome's `Crypto` package
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    advice = "AUTH_DH needs pycryptodome; run: pip install 'pycryptodome>="
+    advice = "AUTH_DH needs pycryptodome; install the 'dh' extra: pip install 'pycryptodome>="
     for name, *arguments in (
         ("rpcgen-py", "newkey", NETNAME, str(tmp_path / "keys")),
         (

@@ -56,7 +56,8 @@ def test_import_names_requirement_of_extra() -> None:
     with pytest.raises(ImportError) as error:
         _ = ipc_suite.Barrier
     assert str(error.value) == (
-        f"Barrier: the Python package atomicshm is missing; run: pip install '{requirement}'"
+        "Barrier: the Python package atomicshm is missing; install the 'ipc' extra, or run: "
+        f"pip install '{requirement}'"
     )
 
 
@@ -74,7 +75,7 @@ def test_command_names_its_package(
 ) -> None:
     assert PROGRAM.run(words) == 1
     (line,) = capsys.readouterr().err.splitlines()
-    assert f"run: pip install {package}" in line
+    assert f"install the 'ipc' extra, or run: pip install {package}" in line
 
 
 def test_advice_for_atomicshm_needs_no_compiler() -> None:
@@ -86,7 +87,7 @@ def test_advice_for_atomicshm_needs_no_compiler() -> None:
     process = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert process.returncode == 1
     (line,) = process.stderr.splitlines()
-    assert line.endswith("atomicshm is missing; run: pip install 'atomicshm>=0.1,<0.2'")
+    assert line.endswith("or run: pip install 'atomicshm>=0.1,<0.2'")
 
 
 def test_calc_client_does_not_blame_server(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from _sunrpc_stdlib.requirements import install_command
+from _sunrpc_stdlib.requirements import install_advice
 from kvstore.kvd.api.http.messages import MAX_BODY, HttpResponse, text_response
 from kvstore.kvd.engine.addresses import format_address, is_unspecified
 from kvstore.kvd.engine.interface import start_background_task
@@ -70,7 +70,7 @@ class HttpListener:
             from kvstore.kvd.api.etcd_compat import grpc_api, json_api
             from kvstore.kvd.api.http.server import HAS_HTTP2
         except ImportError as error:
-            missing = f"{error.name} is missing; run: {install_command('kv')}"
+            missing = f"{error.name} is missing; {install_advice('kv')}"
             raise ListenError(f"--http-port: {missing}") from None
         from kvstore.kvd.api.etcd_compat.startup import StartupGate
         from kvstore.kvd.api.monitoring.routes import HttpPages

@@ -79,7 +79,9 @@ def test_missing_grpc_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
         max_seconds=0.01,
         show=lambda _: None,
     )
-    assert grpc.left_out == "grpcio is missing; run: pip install grpcio"
+    assert (
+        grpc.left_out == "grpcio is missing; install the 'bench' extra, or run: pip install grpcio"
+    )
     assert pipe.measured[10] is not None
 
 

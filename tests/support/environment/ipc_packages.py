@@ -8,7 +8,7 @@ from ipc_suite import TRANSPORTS
 
 
 def _needs(package: str) -> pytest.MarkDecorator:
-    reason = f"needs {package}; run: pip install {package} (it may need a C compiler)"
+    reason = f"needs {package}, from the 'ipc' extra, which needs a C compiler"
     return pytest.mark.skipif(find_spec(package) is None, reason=reason)
 
 

@@ -7,7 +7,7 @@ as the codecs generated from rpcsec_gss.x.
 from functools import partial
 from typing import Final
 
-from _sunrpc_stdlib.requirements import install_command
+from _sunrpc_stdlib.requirements import install_advice
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor
 from rpcgen_py.runtime._generated.rpcsec_gss import rpc_gss_proc, rpc_gss_service
 from rpcgen_py.runtime.errors import XdrError
@@ -50,8 +50,8 @@ try:
     from gssapi.exceptions import GSSError
 except ImportError as error:
     raise ImportError(
-        f"Kerberos needs the Python package gssapi ({error}); on Debian, run: "
-        f"apt-get install python3-gssapi; elsewhere: {install_command('kerberos')}",
+        f"Kerberos needs the Python package gssapi ({error}); {install_advice('kerberos')} "
+        "(on Linux, it needs a C compiler and libkrb5-dev)",
         name="gssapi",
     ) from error
 
