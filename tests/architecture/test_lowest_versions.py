@@ -17,7 +17,7 @@ def _versions(operator: str, lines: list[str]) -> dict[str, Version]:
 def test_each_lower_bound_is_installed() -> None:
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
-    # Linux gets gssapi from the distribution, and the other two extras hold only our tools.
+    # gssapi takes minutes to build, and the other two extras hold only our tools.
     names = extras.keys() - {"kerberos", "bench", "dev"}
     requirements = project["dependencies"] + [line for name in names for line in extras[name]]
     bounds = _versions(">=", requirements)
