@@ -2,6 +2,7 @@
 
 import copy
 import pickle
+from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import given
@@ -24,6 +25,9 @@ from sunrpc_calc._generated.calc import (
     answer_default,
     operands,
 )
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 pytestmark = pytest.mark.core
 
@@ -99,6 +103,15 @@ def test_unexpected_arm_raises_its_status(result: answer, status: int, text: str
         expect(result, answer_CALC_OK)
     assert (excinfo.value.status, excinfo.value.result) == (status, result)
     assert str(copy.copy(excinfo.value)) == text
+
+
+def test_status_is_found_despite_unresolvable_hints() -> None:
+    class FakeArm:
+        status: int = 7
+        amount: Decimal
+
+    with pytest.raises(StatusError, match=r"^the server returned 7$"):
+        expect(FakeArm(), answer_CALC_OK)
 
 
 def test_enum_status_is_shown_by_name() -> None:
