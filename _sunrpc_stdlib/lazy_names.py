@@ -18,6 +18,33 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from typing import Any
 
+_EAGER_PACKAGES = {"_sunrpc_stdlib", "ipc_suite", "kvstore", "pcpp", "rpcgen_py"}
+"""The packages whose `import` statements must run where they stand.
+
+Ours load modules ahead of a fork, an upgrade or the shutdown, and to see whether they are
+installed. pcpp imports `ply` while it has changed `sys.path`.
+"""
+
+
+class _EagerImports:
+    """A filter for lazy imports, which leaves all other packages to the program's own filter."""
+
+    def __init__(self, next_filter: Callable[..., bool] | None) -> None:
+        self._next_filter = next_filter
+
+    def __call__(self, importer: str | None, *imported: object) -> bool:
+        if str(importer).partition(".")[0] in _EAGER_PACKAGES:
+            return False
+        return self._next_filter is None or self._next_filter(importer, *imported)
+
+
+def _keep_imports_eager() -> None:
+    """Exempt `_EAGER_PACKAGES` if the program defers all imports, as with `-X lazy_imports=all`."""
+    if sys.version_info >= (3, 15) and sys.get_lazy_imports() == "all":
+        current = sys.get_lazy_imports_filter()
+        if not isinstance(current, _EagerImports):
+            sys.set_lazy_imports_filter(_EagerImports(current))
+
 
 def export_lazily(
     namespace: dict[str, Any],
@@ -33,11 +60,13 @@ def export_lazily(
     `__all__` and `dir` leave out the names that need a missing package, because `help`, `import *`
     and `inspect.getmembers` fail at the first of them. So both have to import all names.
     """
+    _keep_imports_eager()
     exporter = namespace["__name__"]
     modules = table[exporter]
     names = {*modules} if "." in exporter else {*modules, "__version__"}
 
     def load(name: str) -> object:
+        _keep_imports_eager()  # the program may have changed the mode or the filter since
         if name == "__version__":
             from importlib.metadata import version
 

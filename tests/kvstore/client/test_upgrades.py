@@ -7,7 +7,7 @@ import pytest
 
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.client.shared_keys import SharedKeys
-from tests.kvstore.cluster import python
+from tests.kvstore.cluster import ENVIRONMENT, python
 
 BLOCK_IMPORTS = """
 import asyncio, sys
@@ -59,9 +59,11 @@ asyncio.run(main())
 
 
 @pytest.mark.core
+@pytest.mark.parametrize("lazy_imports", ["normal", "all"])
 @pytest.mark.parametrize("library", PROGRAMS)
-def test_open_store_imports_no_modules(cluster: Cluster, library: str) -> None:
-    process = python(BLOCK_IMPORTS + PROGRAMS[library], cluster.servers)
+def test_open_store_imports_no_modules(cluster: Cluster, library: str, lazy_imports: str) -> None:
+    environment = ENVIRONMENT | {"PYTHON_LAZY_IMPORTS": lazy_imports}
+    process = python(BLOCK_IMPORTS + PROGRAMS[library], cluster.servers, env=environment)
     assert (process.returncode, process.stderr) == (0, "")
 
 
