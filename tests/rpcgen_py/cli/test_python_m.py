@@ -1,5 +1,7 @@
 """Running the commands with `python -m`, for hosts where their scripts are not on the PATH."""
 
+import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -32,3 +34,19 @@ def test_help_shows_python_m_commands(module: str, command: str, tmp_path: Path)
     result = run("--bogus")
     assert result.returncode == 2
     assert result.stderr.startswith(f"{command}: ")
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["kvstore member add", "rpcgen_py compile", "ipc_suite list", "sunrpc_calc.server_command"],
+)
+def test_coloured_usage_shows_python_m_command(line: str) -> None:
+    environment = os.environ | {"PYTHON_COLORS": "1", "COLUMNS": "100"}
+    command_line = [sys.executable, "-m", *line.split(), "--help"]
+    help_text = subprocess.check_output(command_line, env=environment, text=True)
+    plain_text, colour_count = re.subn(r"\x1b\[[\d;]*m", "", help_text)
+    assert colour_count
+    prefix = f"usage: {Path(sys.executable).name} -m {line} "
+    first_line, *other_lines = plain_text.partition("\n\n")[0].splitlines()
+    assert first_line.startswith(prefix)
+    assert all(other.startswith(" " * len(prefix)) for other in other_lines)
