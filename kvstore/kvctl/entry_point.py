@@ -18,6 +18,7 @@ def kvctl() -> int:
         code = quick_call(sys.argv[1:])
         if code is not None:
             return code
+        _import_msgspec()
         from kvstore.kvctl.failed_start import is_cluster_start, run_for_eval
         from kvstore.kvctl.main import COMMANDS, PROGRAM
 
@@ -31,6 +32,20 @@ def kvctl() -> int:
         return report_missing_package("kvctl", error)
     finally:
         gc.freeze()
+
+
+def _import_msgspec() -> None:
+    """Import msgspec as if `typing_extensions`, an optional backport, were not installed.
+
+    That module imports `inspect`, which takes nearly a tenth of a short command's time.
+    """
+    from contextlib import suppress
+
+    if "typing_extensions" not in sys.modules:
+        sys.modules["typing_extensions"] = None  # type: ignore[assignment]  # (it blocks the import)
+        with suppress(ImportError):  # the commands import it again, without this restriction
+            import msgspec  # noqa: F401
+        del sys.modules["typing_extensions"]
 
 
 def _hide_passwords() -> None:
