@@ -16,10 +16,12 @@ It then stops the node and deletes the directory.
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 __all__ = ["start_node"]
 
@@ -29,8 +31,9 @@ def start_node() -> Iterator[str]:
     """Start a node with an empty store, on any free port, and yield its address.
 
     In the block, KVCTL_SERVER names this node, and the other variables that configure clients are
-    unset. The node stops when the block or this process exits. Raises `RuntimeError` if startup
-    fails.
+    unset. That also holds for processes that start in the block, such as the workers of a new pool,
+    but not for those that are already running. The node stops when the block or this process exits.
+    Raises `RuntimeError` if startup fails.
     """
     with subprocess.Popen(  # noqa: S603 (this module)
         [sys.executable, "-P", "-m", __name__],
@@ -47,7 +50,8 @@ def start_node() -> Iterator[str]:
             raise RuntimeError(f"the store for tests did not start: {errors}")
         old_variables = _replace_variables({"KVCTL_SERVER": address})
         try:
-            yield address
+            with _separate_fork_server():
+                yield address
         finally:
             _replace_variables(old_variables)
             # Closing the pipe is not enough, because a forked process may keep it open.
@@ -61,6 +65,42 @@ def _replace_variables(variables: dict[str, str]) -> dict[str, str]:
     old_variables = {name: os.environ.pop(name) for name in names}
     os.environ.update(variables)
     return old_variables
+
+
+@contextmanager
+def _separate_fork_server() -> Iterator[None]:
+    """Give `multiprocessing` another fork server for the block, which starts when it is needed.
+
+    Workers inherit the environment that their fork server started with, and the stores of the
+    modules that it preloaded. The previous server keeps running, because its workers need it.
+    """
+    from multiprocessing import forkserver
+
+    module: Any = forkserver  # the type stubs lack its private names
+    server = module.ForkServer()
+    lock = threading.RLock()  # a pool replaces its workers in another thread
+
+    def ensure_running() -> None:
+        settings = vars(module._forkserver).items()  # noqa: SLF001 (`set_forkserver_preload` has no getter)
+        with lock:
+            vars(server).update((k, v) for k, v in settings if k.startswith("_preload"))
+            server.ensure_running()
+
+    def connect_to_new_process(fds: Sequence[int]) -> Any:
+        with lock:
+            ensure_running()
+            return server.connect_to_new_process(fds)
+
+    previous = module.ensure_running, module.connect_to_new_process
+    module.ensure_running, module.connect_to_new_process = ensure_running, connect_to_new_process
+    try:
+        yield
+    finally:
+        module.ensure_running, module.connect_to_new_process = previous
+        with lock:
+            stopping, server = server, module.ForkServer()
+        # `_stop` waits for the last worker, and a pool may outlive the block.
+        threading.Thread(target=stopping._stop, daemon=True).start()  # noqa: SLF001 (there is no public way)
 
 
 def main() -> None:
