@@ -9,10 +9,13 @@ from types import FrameType
 from typing import TYPE_CHECKING, NoReturn
 
 from _sunrpc_stdlib.guards.unentered import Unentered
+from _sunrpc_stdlib.pickling import NotPicklable
 
 
-class LockContext[T](Unentered):
+class LockContext[T](NotPicklable, Unentered):
     """A lock that each `with` block acquires anew. Several threads can use it at once."""
+
+    _pickle_advice = "pass the object that it locks"
 
     def __init__(self, create_context: Callable[[], AbstractContextManager[T]]) -> None:
         self._create_context = create_context
@@ -98,6 +101,8 @@ def _current_task() -> object:
 
 class FairLockContext[T](LockContext[T]):
     """A lock that each `with` or `async with` block acquires anew."""
+
+    __reduce__ = object.__reduce__  # type: ignore[assignment]  # it only refers to a named lock
 
     def __init__(
         self,

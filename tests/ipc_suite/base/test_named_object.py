@@ -316,7 +316,7 @@ def test_removed_persistent_table_is_never_unpickled_empty(name: str) -> None:
     assert clean(name, persistent=True)
     for _ in range(2):
         with pytest.raises(ObjectNotFoundError, match="its data is gone"):
-            pickle.loads(pickled)  # noqa: S301 (from this test)
+            pickle.loads(pickled).get("k")  # noqa: S301 (from this test)
 
 
 @pytest.mark.parametrize("size", [0, -1])
@@ -543,15 +543,19 @@ def test_unpickling_does_not_create_removed_file(
 ) -> None:
     with kind(tmp_path / "file") as file:
         file.path.unlink()
+        unpickled = copy(file)  # as `pickle` does
         with pytest.raises(FileNotFoundError):
-            copy(file)  # as `pickle` does
+            unpickled.get("k")
 
 
-def test_unpickling_does_not_create_empty_table(name: str) -> None:
+@pytest.mark.parametrize("use", [len, list, dict, copy, lambda table: table["k"]])
+def test_unpickled_table_that_is_gone_fails_on_use(name: str, use: Callable[[Any], object]) -> None:
+    """Expect no error from unpickling itself, because a process pool would then hang."""
     with HashTable(name, persistent=False) as table:
         pickled = pickle.dumps(table)
+    unpickled = pickle.loads(pickled)  # noqa: S301 (our own bytes)
     with pytest.raises(ObjectNotFoundError, match="its data is gone"):
-        pickle.loads(pickled)  # noqa: S301 (our own bytes)
+        use(unpickled)
 
 
 def test_shared_name_has_one_owner(name: str) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from _sunrpc_stdlib.pickling import NotPicklable
+
 if TYPE_CHECKING:
     from rpcgen_py.runtime.auth.flavor import Policy, ProtectingServerAuth, ServerAuth
     from rpcgen_py.runtime.programs.program import Version
@@ -15,7 +17,7 @@ if TYPE_CHECKING:
     from rpcgen_py.runtime.wire.address import Address
 
 
-class ServerBase:
+class ServerBase(NotPicklable):
     """The read-only options and addresses of all servers."""
 
     _core: ServerCore

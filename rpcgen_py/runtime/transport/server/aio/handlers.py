@@ -18,7 +18,7 @@ from contextvars import copy_context
 from enum import Enum
 from functools import partial
 from types import CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
@@ -50,6 +50,12 @@ class DeferredReply(msgspec.Struct, eq=False, kw_only=True):
 
     The server sets this once the handler has returned.
     """
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "DeferredReply: cannot be passed to another process; let that process return the "
+            "result, and call set_result here"
+        )
 
     def set_result(self, result: object) -> None:
         """Send `result` as the result of the call."""
