@@ -7,9 +7,10 @@ For libraries:
 - `guards`: checks that refuse certain mistakes, such as `strict="false"`
 - `lazy_names`: public names that are imported on first use
 - `closeable`: a base class for objects that a `with` block closes
-- `pickling`: exceptions that can cross processes
+- `pickling`: exceptions that can cross processes, and objects that can't
 - `forks`: detection of forks, even of those that a server makes in C
 - `threads`: daemon threads, and waits that signals cannot break
+- `locks`: thread locks that Ctrl-C cannot leave held
 - `uwsgi`: checks of whether that web server lets threads run
 - `cleanup`: asyncio cleanup that survives cancellation
 - `directories`: where a user's data goes, and how a new file's name gets on the disk

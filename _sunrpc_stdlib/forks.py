@@ -20,6 +20,8 @@ from contextlib import suppress
 from typing import ClassVar, Final, NoReturn
 from weakref import WeakSet
 
+from _sunrpc_stdlib.locks import signal_safe
+
 _MADV_WIPEONFORK: Final = 18
 """The number in Linux's mman-common.h. The module `mmap` does not have it."""
 
@@ -129,7 +131,7 @@ def _reset() -> None:
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     try:
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        with _locks.setdefault(pid, RLock()):
+        with _locks.setdefault(pid, signal_safe(RLock())):
             if _is_reset[0] or _resetting_pid == pid:  # `after_fork` may call `notice_fork`
                 return
             _resetting_pid = pid

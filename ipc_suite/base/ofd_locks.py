@@ -26,6 +26,7 @@ from typing import Final
 from weakref import WeakSet
 
 from _sunrpc_stdlib.forks import notice_fork, on_fork
+from _sunrpc_stdlib.locks import signal_safe
 
 _OPEN_BYTE: Final = 0
 _USE_BYTE: Final = 1
@@ -147,7 +148,7 @@ def map_file(descriptor: int) -> mmap.mmap:
         os.close(new_descriptor)
 
 
-_fork_lock = threading.RLock()
+_fork_lock = signal_safe(threading.RLock())
 
 
 def fork_lock() -> threading.RLock:
@@ -195,7 +196,7 @@ def _close_all() -> None:
 
 def _reset_objects() -> None:
     global _fork_lock  # noqa: PLW0603 (process-wide state)
-    _fork_lock = threading.RLock()
+    _fork_lock = signal_safe(threading.RLock())
     for shared in list(_objects):
         shared.after_fork()
 

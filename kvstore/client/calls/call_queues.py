@@ -14,6 +14,7 @@ from math import inf
 from typing import Final
 from weakref import ref
 
+from _sunrpc_stdlib.locks import signal_safe
 from kvstore.client.base.flow import Flow, Sleep, WakeEvent
 from kvstore.errors import DeadlineExceededError
 
@@ -147,7 +148,7 @@ class CallQueue:
         # Weak references, because an exception such as Ctrl-C can keep a call from `release`.
         self._holders: set[ref[Deadline]] = set()
         self._waiters: OrderedDict[Deadline, _Waiter] = OrderedDict()
-        self._mutex = threading.RLock()  # a signal handler may make a call
+        self._mutex = signal_safe(threading.RLock())  # a signal handler may make a call
 
     def acquire(self, deadline: Deadline) -> Flow[None]:
         """Wait for a slot. Call `release` even if this fails. Raises `DeadlineExceededError`."""

@@ -14,6 +14,7 @@ from weakref import ref
 
 from msgspec.structs import replace
 
+from _sunrpc_stdlib.locks import signal_safe
 from kvstore._generated import kv
 from kvstore.client.base.error_mapping import check_reply
 from kvstore.client.base.flow import CHANGE, READ, Flow, Freshness, Send, Sleep, store_call, success
@@ -97,7 +98,7 @@ class CallRunner:
         self._new_deadlines: list[tuple[Deadline, float]] = []
         self.queues = CallQueues(new_event, clock, shares_timers=call_soon is not None)
         self._session: RequestSequence | None = None
-        self._mutex = threading.RLock()  # a signal handler may make a call
+        self._mutex = signal_safe(threading.RLock())  # a signal handler may make a call
         self._next_report_times = {True: -inf, False: -inf}
 
     @property
@@ -466,7 +467,7 @@ class RequestSequence:
         # calls `finish_change`.
         self._unanswered: dict[int, ref[ChangeInProgress]] = {}
         self._waiting: dict[int, WakeEvent] = {}
-        self._mutex = threading.RLock()  # a signal handler may make a call
+        self._mutex = signal_safe(threading.RLock())  # a signal handler may make a call
 
     @property
     def has_waiters(self) -> bool:

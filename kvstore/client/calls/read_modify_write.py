@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary, ref
 
 from _sunrpc_stdlib.guards.callbacks import checked_callback
 from _sunrpc_stdlib.guards.deletion import new_value
+from _sunrpc_stdlib.locks import signal_safe
 from kvstore.client.base import validation
 from kvstore.client.base.flow import Sleep
 from kvstore.client.base.members import unseeded_random
@@ -176,7 +177,7 @@ class KeyLockQueue:
         self._caller_locks: WeakValueDictionary[object, KeyLock] = WeakValueDictionary()
         """The callers that are in the middle of an update. Each entry lasts as long as its lock."""
         self._last_locks: WeakValueDictionary[bytes, KeyLock] = WeakValueDictionary()
-        self._mutex = threading.Lock()
+        self._mutex = signal_safe(threading.Lock())
 
     def enqueue(
         self, keys: list[bytes]

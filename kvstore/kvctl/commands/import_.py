@@ -14,6 +14,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, Final, TextIO, cast
 
 from _sunrpc_stdlib.cmdline import add_option, progress
+from _sunrpc_stdlib.locks import signal_safe
 from _sunrpc_stdlib.text_files import open_text
 from kvstore._generated import kv
 from kvstore.client.base import validation
@@ -291,7 +292,7 @@ class BulkPut:
     def __init__(self, *, keep_existing: bool, dry_run: bool) -> None:
         self._keep_existing = keep_existing
         self._dry_run = dry_run
-        self._mutex = Lock()
+        self._mutex = signal_safe(Lock())
         self.put_count = 0
         self.unchanged_count = 0
         self.kept_count = 0

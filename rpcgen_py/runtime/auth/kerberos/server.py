@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from _sunrpc_stdlib.locks import signal_safe
 from _sunrpc_stdlib.rate_limited_log import rate_limited_logger
 from rpcgen_py.runtime._generated.rpcsec_gss import (
     RPCSEC_GSS_MAXSEQ,
@@ -100,7 +101,7 @@ class Acceptor:
         self._contexts = GssContexts(max_contexts)
         # Replies to tokens that arrived over UDP, keyed by a digest of handle and token:
         self._replies: OrderedDict[bytes, FlavorReply] = OrderedDict()
-        self._replies_lock = threading.Lock()
+        self._replies_lock = signal_safe(threading.Lock())
 
     def accept(self, call: bytes, peer: Peer) -> AcceptedCall | FlavorReply | None:
         """Check a call, or create a context; see `ProtectingServerAuth.accept`."""
@@ -266,7 +267,7 @@ class GssContexts:
     def __init__(self, max_contexts: int) -> None:
         self._max_contexts = max_contexts
         self._contexts: dict[bytes, ServerContext] = {}
-        self._lock = threading.Lock()  # guards writes; reads need no lock
+        self._lock = signal_safe(threading.Lock())  # guards writes; reads need no lock
         self.get: Final = self._contexts.get
         """Return the context for a handle, or None if there is none."""
 

@@ -27,6 +27,8 @@ from _sunrpc_stdlib.guards.options import (
     check_seconds,
     wrong_type,
 )
+from _sunrpc_stdlib.locks import signal_safe
+from _sunrpc_stdlib.threads import SignalSafeCondition
 from rpcgen_py.runtime.protocol.server_core import ServerCore
 from rpcgen_py.runtime.transport.server.listeners import split_inherited
 from rpcgen_py.runtime.wire.precomputed_headers import MAX_DATAGRAM
@@ -257,7 +259,7 @@ class MemoryQuota[T]:
         self._max_size = max_size
         self._total = 0
         self._sizes: dict[T, int] = {}
-        self._lock = threading.Lock()
+        self._lock = signal_safe(threading.Lock())
 
     @property
     def free_size(self) -> int:
@@ -289,7 +291,7 @@ class BufferQuota[T](MemoryQuota[T]):
 
     def __init__(self, max_size: int) -> None:
         super().__init__(max_size)
-        self.changed = threading.Condition()
+        self.changed = SignalSafeCondition()
         """Hold this during `update`, and notify it after you have closed a connection."""
         self._complete_size = self._largest_size = 0
         self._stall_time = 0.0  # when the largest call counts as stalled, unless it grows
@@ -327,7 +329,7 @@ class HandlerSemaphore:
     def __init__(self, max_count: int) -> None:
         self._free = deque([None] * max_count)
         self._waiting: deque[threading.Lock] = deque()
-        self._lock = threading.Lock()
+        self._lock = signal_safe(threading.Lock())
 
     def acquire(self) -> None:
         """Wait until another handler may run."""
@@ -373,7 +375,7 @@ class HandshakeQueue:
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
-        self._lock = threading.Lock()
+        self._lock = signal_safe(threading.Lock())
         self._start_times: dict[PendingHandshake, float] = {}  # oldest first
 
     def add(self, handshake: PendingHandshake) -> None:

@@ -17,6 +17,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from _sunrpc_stdlib.forks import notice_fork, on_fork
+from _sunrpc_stdlib.locks import signal_safe
 from _sunrpc_stdlib.threads import BackgroundCall, start_daemon
 from rpcgen_py.runtime.errors import ConnectError, UnknownHostError
 from rpcgen_py.runtime.transport.sockets.system import AF_UNIX
@@ -35,7 +36,8 @@ MAX_LOOKUPS: Final = 32
 When one finishes, the newest pending one starts, because its caller is most likely still waiting.
 """
 
-_lock = threading.RLock()  # guards the variables below; a signal handler may look up a name, too
+_lock = signal_safe(threading.RLock())
+"""Guards the variables below. It is reentrant because a signal handler may look up a name, too."""
 
 _lookups: Final[dict[LookupKey, BackgroundCall[list[Any]]]] = {}
 
@@ -90,7 +92,7 @@ def _run_lookups() -> None:
 def _reset_after_fork() -> None:
     """Forget the parent's threads, which a forked child does not have."""
     global _lock, _thread_count  # noqa: PLW0603 (process-wide state)
-    _lock = threading.RLock()
+    _lock = signal_safe(threading.RLock())
     _thread_count = 0
     _lookups.clear()
     _pending.clear()

@@ -4,6 +4,7 @@ Signal handlers raise on Ctrl-C, and when a job queue enforces a time limit.
 """
 
 import asyncio
+import gc
 import signal
 import threading
 import time
@@ -20,9 +21,10 @@ from kvstore import errors
 from kvstore.client.calls.call_runner import RequestSequence
 from tests.kvstore.client.interruptions import CODE, IS_SOAK, ignore_dropped_interrupt, interrupt
 from tests.kvstore.cluster import Kvd, within
-from tests.rpcgen_py.runtime.transport.harness import in_thread
+from tests.rpcgen_py.runtime.transport.harness import STEP_TIMEOUT, in_thread
 from tests.support.environment.ports import unconnectable_address
 from tests.support.processes.breakpoints import run_with_breakpoints
+from tests.support.processes.interrupts import repeat_until_interrupted
 
 Connect = Callable[..., Any]
 
@@ -468,3 +470,19 @@ def test_abandoned_change_does_not_block_session() -> None:
     assert session.lowest_unanswered() == first.sequence
     session.finish_change(first)
     assert session.lowest_unanswered() == first.sequence + 2
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:unclosed")  # as above
+@pytest.mark.parametrize("method", ["put", "update"])
+def test_store_survives_real_signals(kvd: Kvd, method: str) -> None:
+    with kvstore.connect(kvd.server, timeout=STEP_TIMEOUT) as store:
+        calls: dict[str, Callable[[], object]] = {
+            "put": lambda: store.put("signals", "put"),
+            "update": lambda: store.update("signals", lambda _: "updated"),
+        }
+        for attempt in range(1500):
+            repeat_until_interrupted(calls[method], (20 + attempt % 300) / 1e6)
+            in_thread(calls[method]).result(STEP_TIMEOUT)
+        in_thread(store.close).result(STEP_TIMEOUT)
+    gc.collect()  # while the warning is ignored

@@ -9,6 +9,7 @@ import socket
 import threading
 from typing import TYPE_CHECKING, Any, Final
 
+from _sunrpc_stdlib.locks import signal_safe
 from rpcgen_py.runtime.transport.sockets.system import DONT_WAIT
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ class TlsSocket(socket.socket):
         super().__init__(sock.family, sock.type, sock.proto, fileno=sock.detach())
         self._session = session
         self._encrypt, self._decrypt = session.encrypt, session.decrypt
-        self._session_lock = threading.Lock()
+        self._session_lock = signal_safe(threading.Lock())
         self._unsent: memoryview | bytes = b""
         self._owner_pid = os.getpid()
 

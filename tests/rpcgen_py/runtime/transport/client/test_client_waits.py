@@ -64,6 +64,7 @@ from tests.rpcgen_py.runtime.transport.service import ECHO, HOLD, SILENT, Servic
 from tests.rpcgen_py.runtime.transport.signing import Signing, SigningServer
 from tests.support.environment.certificates import authority
 from tests.support.processes.breakpoints import every_step, run_with_breakpoints
+from tests.support.processes.interrupts import repeat_until_interrupted
 
 MIB = 1 << 20
 
@@ -310,6 +311,16 @@ def test_client_survives_exception_at_any_step(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("kind", ["tcp", "tls", "udp"])
+def test_client_survives_real_signals(kind: str, tmp_path: Path) -> None:
+    with new_client(kind, tmp_path) as client:
+        for count in range(300):
+            assert in_thread(lambda: invoke(client, ECHO, b"x")).result(STEP_TIMEOUT) == b"x"
+            repeat_until_interrupted(lambda: invoke(client, ECHO), (100 + count) / 1e6)
+        in_thread(client.close).result(STEP_TIMEOUT)
+
+
+@pytest.mark.slow
 def test_client_survives_exception_while_it_retires_a_link() -> None:
     def time_out() -> None:
         with pytest.raises(ReplyTimeout):
@@ -505,7 +516,7 @@ def test_cancelled_call_frees_its_slot(connect: Connecting, transport: str, tmp_
 
 
 async def test_one_way_calls_are_batched_while_server_does_not_read() -> None:
-    """In Python 3.12 and 3.13, the time for thousands of single writes grows with their square."""
+    """In Python 3.14, the time for thousands of single writes grows with their square."""
     transport = Mock(is_closing=lambda: False)
     protocol = ClientProtocol(ClientCore(), 1000, lambda: None, lambda *_: None)
     protocol.connection_made(transport)
