@@ -18,11 +18,12 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from typing import Any
 
-_EAGER_PACKAGES = {"_sunrpc_stdlib", "ipc_suite", "kvstore", "pcpp", "rpcgen_py"}
+_EAGER_PACKAGES = {"_sunrpc_stdlib", "ipc_suite", "kvstore", "rpcgen_py", "pcpp", "PIL"}
 """The packages whose `import` statements must run where they stand.
 
 Ours load modules ahead of a fork, an upgrade or the shutdown, and to see whether they are
-installed. pcpp imports `ply` while it has changed `sys.path`.
+installed. pcpp imports `ply` while it has changed `sys.path`, and Pillow skips the plugins whose
+imports fail.
 """
 
 

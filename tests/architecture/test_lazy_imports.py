@@ -5,6 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from PIL import Image
+
+from tests.support.environment.ipc_packages import needs_sysv_ipc
+
 INTERFACE = """
 #include "size.x"
 #ifdef SIZE
@@ -55,6 +59,13 @@ from ipc_suite.base.memory_order import memory_barrier
 print(memory_barrier.__name__)
 """
     assert python(tmp_path, "-c", program) == "cycle_lock\n"
+
+
+@needs_sysv_ipc
+def test_blur_recognizes_an_image(tmp_path: Path) -> None:
+    Image.new("L", (8, 8)).save(tmp_path / "image", "TIFF")
+    python(tmp_path, "-m", "ipc_suite", "blur", "image", "blurred.png")
+    assert (tmp_path / "blurred.png").exists()
 
 
 def test_program_keeps_its_lazy_imports_and_filter(tmp_path: Path) -> None:
