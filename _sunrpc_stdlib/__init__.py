@@ -11,7 +11,7 @@ For libraries:
 - `forks`: detection of forks, even of those that a server makes in C
 - `threads`: daemon threads, and waits that signals cannot break
 - `locks`: thread locks that Ctrl-C cannot leave held
-- `uwsgi`: checks of whether that web server lets threads run
+- `uwsgi`: whether that web server may fork this process
 - `cleanup`: asyncio cleanup that survives cancellation
 - `directories`: where a user's data goes, and how a new file's name gets on the disk
 - `text_files`: users' text, however their editors and shells have saved it

@@ -1,19 +1,7 @@
-"""Checks for uWSGI, the web server that embeds Python and decides when its threads run."""
+"""A check for uWSGI, the web server that embeds Python and forks it without telling it."""
 
 import os
 import sys
-
-
-def require_threads(subject: str) -> None:
-    """Raise `RuntimeError` if background threads do not run. `subject` names what needs one.
-
-    Before version 2.0.27, uWSGI by default keeps the GIL while it waits for a request.
-    """
-    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
-        raise RuntimeError(
-            f"{subject} needs a background thread, which uWSGI stops between requests; start uWSGI "
-            "with --enable-threads"
-        )
 
 
 def is_uwsgi_master() -> bool:
