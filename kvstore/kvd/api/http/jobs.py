@@ -11,8 +11,6 @@ from asyncio import CancelledError, Future
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from rpcgen_py.lowlevel import set_yielded
-
 
 class JobFuture(Future[Any]):
     """A future that schedules its job directly, which saves an iteration of the event loop.
@@ -72,7 +70,8 @@ class Job:
                 self._schedule(self)
             else:
                 self._awaited = awaited
-                set_yielded(awaited, False)
+                # `await` has set this flag for a task to clear, or else the next `await` raises.
+                awaited._asyncio_future_blocking = False  # noqa: SLF001 (there is no public way)
                 if isinstance(awaited, JobFuture):
                     awaited.job = self
                 else:

@@ -1,6 +1,8 @@
 """The calls in progress of an asyncio server, over all its connections and UDP sockets.
 
-A coroutine starts eagerly, so a handler that never waits gets its reply sent at once.
+A coroutine starts eagerly, so a handler that never waits gets its reply sent at once. Ordinary
+tasks would all start in the next iteration of the event loop: outside their connection's turn,
+after later calls to plain methods, and even if the client has stopped reading their replies.
 
 For replies that are sent later, a handler can return a future. But the future's callback runs in
 the next iteration of the event loop, and the reply is sent in the one after that. If nearly every
@@ -23,7 +25,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 import msgspec
 
 from rpcgen_py.runtime.protocol.server_call import Call, reraise_exit
-from rpcgen_py.runtime.transport.server.aio.eager_tasks import run_eagerly
 from rpcgen_py.runtime.transport.server.aio.turns import TurnScheduler
 
 if TYPE_CHECKING:
@@ -200,9 +201,9 @@ class HandlerRunner(TurnScheduler):
         try:
             result = call.method(*call.args, call)
             if type(result) is CoroutineType:
-                result = run_eagerly(_catch_exit(result), self.loop)
-                if type(result) is not asyncio.Task:
-                    return _reply_to(call, result)
+                result = asyncio.Task(_catch_exit(result), loop=self.loop, eager_start=True)
+                if result.done():
+                    return _reply_to(call, result.result())
             elif isinstance(result, DeferredReply):
                 if result.done:
                     return result.reply_to(call)
