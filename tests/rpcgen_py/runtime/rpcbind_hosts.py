@@ -5,7 +5,6 @@ thread only has to enter the host's namespace while it connects. A test therefor
 process on the host.
 """
 
-import ctypes
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -26,10 +25,7 @@ NETIDS: tuple[Netid, ...] = ("local", *IP_NETIDS)
 RPCBIND_ADDRESSES = ("tcp://:111", "udp://:111")
 """The addresses of the documented command that replaces rpcbind."""
 
-CLONE_NEWNET = 0x40000000
 TIMEOUT = 5.0
-
-libc = ctypes.CDLL(None, use_errno=True)  # Python 3.11 lacks setns
 
 
 @contextmanager
@@ -42,15 +38,9 @@ def network_of(private_host: PrivateHost) -> Iterator[None]:
         )
         stack.callback(os.close, original)
         stack.callback(os.close, private)
-        _enter(private)
-        stack.callback(_enter, original)
+        os.setns(private, os.CLONE_NEWNET)
+        stack.callback(os.setns, original, os.CLONE_NEWNET)
         yield
-
-
-def _enter(namespace: int) -> None:
-    if libc.setns(namespace, CLONE_NEWNET):
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
 
 
 @contextmanager

@@ -26,7 +26,7 @@ class Authority:
             pytest.skip("needs the command openssl")
         self.directory = directory
         self.file = str(directory / "ca.crt")
-        # Since Python 3.13, `ssl.create_default_context` rejects an authority without key usage.
+        # `ssl.create_default_context` rejects an authority without key usage.
         subject = "-subj", f"/CN={name}", "-addext", "keyUsage=keyCertSign,cRLSign"
         _openssl("req", "-x509", *_NEW_KEY, *subject, *self._file_options("ca"))
         names = "DNS:localhost,IP:127.0.0.1,IP:127.0.0.2,IP:::1"

@@ -58,7 +58,7 @@ _PARALLEL = (
 """Long tests that share no costly fixtures. They may run in parallel even within one file."""
 
 _GC_THRESHOLD = 50_000
-"""Allocations between collections. With Python 3.11's 700, simulations take a third longer."""
+"""Allocations between collections. Frequent ones slow down the simulations."""
 
 _OTHER_SHARES = pytest.StashKey[frozenset[Path]]()
 """The files that a worker leaves to the others."""

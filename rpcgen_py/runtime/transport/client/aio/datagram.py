@@ -230,7 +230,7 @@ class _Reader:
             try:
                 data, source = await loop.sock_recvfrom(sock.socket, RECEIVE_SIZE)
                 received = sock.filter_by_source(data, source)
-                if source is None:  # newer Pythons report a closed port like this
+                if source is None:  # Windows' loop reports a closed port like this
                     received = ConnectionResetError()
             except OSError as error:
                 received = error
