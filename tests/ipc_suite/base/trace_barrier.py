@@ -16,7 +16,7 @@ from pathlib import Path
 
 from ipc_suite.base.memory_order import cycle_lock
 
-QEMU = Path(__file__).parents[3] / "build/arm64/qemu-aarch64-static"
+QEMU = Path(__file__).parents[3] / "build/arm64-3.14/qemu-aarch64-static"
 PROCESSORS = {"ARMv8.0": "cortex-a72", "ARMv8.1": "neoverse-n1"}
 
 # The two system calls mark the barrier in the log.
