@@ -20,7 +20,7 @@ EXCEPTIONS = {
     "_sunrpc_stdlib/threads.py": ["lock", "self._gate"],
     "ipc_suite/base/memory_order.py": ["lock"],
     "ipc_suite/channels/interface.py": ["self._lock"],
-    "ipc_suite/storage/record_file.py": ["self._thread_lock"],
+    "ipc_suite/storage/byte_locks.py": ["self._turn"],
     "kvstore/kvctl/quick_call.py": ["finished"],
     "rpcgen_py/runtime/auth/kerberos/server.py": ["self.lock"],
     "rpcgen_py/runtime/transport/client/blocking/sharing.py": ["self._lock"],
