@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -202,9 +203,9 @@ def test_interrupted_demo_cleans_up(host: PrivateHost, user: dict[str, str], num
 
 
 def test_make_announces_slow_installation(tmp_path: Path) -> None:
-    result = run(
-        "make", "--no-print-directory", f"VENV={tmp_path}/venv", "PYTHON=false", "demo", cwd=PROJECT
-    )
+    offline = os.environ | {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": ""}
+    variables = f"VENV={tmp_path}/venv", f"PYTHON={sys.executable}"
+    result = run("make", "--no-print-directory", *variables, "demo", cwd=PROJECT, env=offline)
     assert result.returncode
     assert result.stdout.startswith(
         f"Creating {tmp_path}/venv. The first time, this can take a minute"

@@ -601,7 +601,8 @@ def test_closed_store_reopens_segment(cluster: Cluster, store: Any) -> None:
 
 
 FORKING_PROGRAM = """
-import os, sys, kvstore
+import os, sys, warnings, kvstore
+warnings.filterwarnings("ignore", ".*multi-threaded")  # Python counts threads that have just exited
 with kvstore.connect(sys.argv[1], local_cache=True) as store:
     assert store.get("k").value == b"shared"
     child = os.fork()

@@ -10,6 +10,7 @@ import re
 import shlex
 import tempfile
 import time
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from functools import cached_property, partial
@@ -889,7 +890,7 @@ def numbers_in_library_and_commands() -> Iterator[str]:
     classes = kvstore.Store, kvstore.Lock, kvstore.Election, kvstore.Watch, kvstore.Txn, TxnBranch
     methods = [method for cls in classes for method in inspect.getmembers(cls, inspect.isfunction)]
     for name, function in (*methods, ("connect", kvstore.connect)):
-        for parameter, annotation in function.__annotations__.items():
+        for parameter, annotation in get_annotations(function, format=Format.STRING).items():
             is_public = not name.startswith("_") and parameter != "return"
             if is_public and re.match(r"(int|float)\b", annotation):
                 yield f"python {name}({parameter})"
