@@ -77,6 +77,7 @@ def test_site_works_without_hidden_directories(site: Path) -> None:
 @pytest.mark.slow
 def test_signatures_list_their_options(site: Path) -> None:
     assert "Unpack" not in (site / "docs/api/kvstore.html").read_text()
+    assert "'int'&gt;" not in (site / "docs/api/rpcgen_py.html").read_text()  # as in <class 'int'>
 
 
 @pytest.mark.slow
