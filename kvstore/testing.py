@@ -79,8 +79,11 @@ def _separate_fork_server() -> Iterator[None]:
     module: Any = forkserver  # the type stubs lack its private names
     server = module.ForkServer()
     lock = threading.RLock()  # a pool replaces its workers in another thread
+    is_started = False
 
     def ensure_running() -> None:
+        nonlocal is_started
+        is_started = True
         settings = vars(module._forkserver).items()  # noqa: SLF001 (`set_forkserver_preload` has no getter)
         with lock:
             vars(server).update((k, v) for k, v in settings if k.startswith("_preload"))
@@ -99,8 +102,14 @@ def _separate_fork_server() -> Iterator[None]:
         module.ensure_running, module.connect_to_new_process = previous
         with lock:
             stopping, server = server, module.ForkServer()
-        # `_stop` waits for the last worker, and a pool may outlive the block.
-        threading.Thread(target=stopping._stop, daemon=True).start()  # noqa: SLF001 (there is no public way)
+        if is_started and not sys.is_finalizing():
+            threading.Thread(target=_stop_fork_server, args=[stopping], daemon=True).start()
+
+
+def _stop_fork_server(server: Any) -> None:
+    """Stop a fork server. This waits for its last worker, whose pool may outlive the block."""
+    with suppress(FileNotFoundError):  # at exit, `multiprocessing` removes the server's socket
+        server._stop()  # noqa: SLF001 (there is no public way)
 
 
 def main() -> None:
