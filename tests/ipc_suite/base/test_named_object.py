@@ -554,6 +554,7 @@ def test_unpickled_table_that_is_gone_fails_on_use(name: str, use: Callable[[Any
     with HashTable(name, persistent=False) as table:
         pickled = pickle.dumps(table)
     unpickled = pickle.loads(pickled)  # noqa: S301 (our own bytes)
+    assert callable(unpickled.get)  # which is how `pickle` restores a bound method
     with pytest.raises(ObjectNotFoundError, match="its data is gone"):
         use(unpickled)
 
