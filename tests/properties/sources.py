@@ -229,8 +229,10 @@ class _Source:
     def define_program(self) -> None:
         """Add a program whose versions have procedures with all kinds of signatures."""
         versions = []
+        # A procedure's name is also a constant, so a second definition would be ambiguous.
+        members = {name for enum in self.enums.values() for name, _ in enum}
         for number in range(1, self.draw(st.integers(1, 2)) + 1):
-            methods: set[str] = set()
+            methods = {*self.constants, *members}
             procedures = [
                 f"{self.result()} {self.name(methods)}({self.arguments()}) = {procedure};"
                 for procedure in range(1, self.draw(st.integers(1, 4)) + 1)
