@@ -335,7 +335,8 @@ program ADMIN_PROGRAM {
            those in kv.x, have the account's permissions unless they carry a Kerberos ticket. The
            node closes the connection if the account's password changes. Fails with KV_DENIED if the
            name or password is wrong, or if the connection neither uses TLS nor comes from the
-           node's own host. Fails with KV_BUSY if too many logins are pending. */
+           node's own host, except for the account +default of a container. Fails with KV_BUSY if
+           too many logins are pending. */
         admin_whoami_reply ADMIN_LOGIN(admin_login_args) = 14;
     } = 1;
 } = 0x31230012;

@@ -8,6 +8,7 @@
 #include "tls.h"
 
 enum { LOGIN_MAX = 4096 };
+#define DEFAULT_USER "+default" /* the account of a cluster in containers, which needs no TLS */
 
 /* How connections prove their identity, and check that of nodes. */
 struct security {

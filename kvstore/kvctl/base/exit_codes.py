@@ -87,6 +87,10 @@ def describe_error(
     """
     from kvstore._generated import kv
 
+    if error.reason == kv.KV_REASON_PRIVATE:
+        from kvstore.cluster_key import KVD_ENV
+
+        error.details = (f'to log in, run eval "$({KVD_ENV})"',)
     text = error.describe(with_outcome=with_outcome, format_lease=format_lease_id)
     if error.reason == kv.KV_REASON_ANONYMOUS:
         text += "; log in with --user=NAME or --auth=sys, or as an operator with --cluster-key-file"

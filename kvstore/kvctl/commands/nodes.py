@@ -330,8 +330,10 @@ def run_health(options: argparse.Namespace) -> ExitCode:
                 f"the cluster has {leases:,} leases. At {LEASES_MAX:,}, it rejects new locks and "
                 "new keys with a TTL. To list the leases, run kvctl lease list"
             )
-        if any(row["policy"] == "none" for row in rows):
+        if any(row["policy"] == "none" and not row["private"] for row in rows):
             write_line("there is no policy, so any node beyond loopback serves all who connect")
+        elif any(row["private"] for row in rows):
+            write_line("the cluster is private: clients outside its containers need the password")
     if exposed := [row["server"] for row in rows if row["plain_tcp"] and row["policy"] != "none"]:
         print_message(f"warning: {', '.join(exposed)}: {PLAIN_TCP_WARNING}")
     _warn_of_other_cluster([row for row in rows if row["cluster_id"]])
@@ -406,6 +408,7 @@ def _check_health(
         "healthy": not problem,
         "latency_ms": latency_ms,
         "policy": policy,
+        "private": properties.get("private") == "yes",
         "plain_tcp": properties.get("plain_tcp") == "yes",
         "certificate_days": days,
         "certificate_error": properties.get("certificate_error"),

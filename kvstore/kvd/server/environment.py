@@ -87,7 +87,7 @@ class EnvironmentParser(OneLineErrorParser):
             # By accident, this would turn TLS off, or start an empty cluster.
             if action.metavar in {"FILE", "DIR"} or action.dest in {"peers", "engine"}:
                 self.error(f"{name} is empty; give it a value, or unset it")
-            return []
+            return [""] if action.dest == "password" else []  # which the option rejects
         return [word.strip() for word in value.split(",")] if action.dest == "listen" else [value]
 
     def _hint(self, name: str, options: Mapping[str, Action]) -> str:

@@ -36,6 +36,7 @@ from msgspec import Meta, Struct, convert, field
 
 from _sunrpc_stdlib.text_files import decode_text, mark_stray_bytes, read_limited
 from kvstore._generated import admin, kv
+from kvstore.cluster_key import DEFAULT_USER
 from kvstore.item import Base64, bytes_of, prefix_end, quote_key
 from kvstore.kvd.config import HEALTH_KEY
 from kvstore.kvd.engine.addresses import is_loopback
@@ -70,6 +71,11 @@ MAX_RULES: Final = 1000
 
 PROVED: Final = "kvstore.proved"
 """Key in a connection's state, set once the caller has proved that it has the cluster key."""
+
+_DEFAULT_USER_ADVICE: Final = (
+    f"; a policy gives {DEFAULT_USER} no rights of its own, so unset KVCTL_USER and use the "
+    "credentials that its rules name"
+)
 
 _ID_COUNT: Final = (1 << 32) - 1
 """The number of valid user ids, and of valid group ids."""
@@ -352,10 +358,11 @@ class Policy:
         """
         if not self._allows(identity, operation, namespace, keys):
             caller = caller_of(identity)
+            advice = _DEFAULT_USER_ADVICE if caller.principal == DEFAULT_USER else ""
             raise RequestError(
                 kv.KV_DENIED,
                 f"the cluster's policy does not let {caller} {_describe(operation, keys)}"
-                f"{' in every namespace' if namespace is None else ''}",
+                f"{' in every namespace' if namespace is None else ''}{advice}",
                 kv.KV_REASON_ANONYMOUS if caller.is_anonymous else kv.KV_REASON_POLICY,
             )
 

@@ -99,14 +99,16 @@ class StatusReport:
         self._watches = watches
         self._forwarder = forwarder
 
-    def status(self, *, policy_revision: int = 0) -> kv.kv_status_ok:
+    def status(self, *, policy_revision: int = 0, is_private: bool = False) -> kv.kv_status_ok:
         """Return the status.
 
-        `policy_revision` is the revision of the current policy, or 0 if there is none.
+        `policy_revision` is the revision of the current policy, or 0 if there is none. The node
+        `is_private` if its password protects it instead.
         """
         engine = self._engine
         status, leader = engine.status(), engine.leader
         replica = status if isinstance(status, ReplicaStatus) else None
+        properties = self._properties(policy_revision, is_private=is_private)
         return kv.kv_status_ok(
             role=replica.role if replica else kv.KV_LEADER,  # with etcd, every node makes changes
             leader=self._node(leader.node, leader.address) if leader else kv.kv_node(0, address=""),
@@ -120,14 +122,16 @@ class StatusReport:
             members=tuple(self.members()),
             alarms=tuple(engine.alarms)[: kv.KV_ALARMS_MAX],
             counters=tuple(starmap(kv.kv_counter, self._counters()))[: kv.KV_COUNTERS_MAX],
-            properties=tuple(starmap(kv.kv_property, self._properties(policy_revision))),
+            properties=tuple(starmap(kv.kv_property, properties)),
         )
 
-    def _properties(self, policy_revision: int) -> Iterator[tuple[str, str]]:
+    def _properties(self, policy_revision: int, *, is_private: bool) -> Iterator[tuple[str, str]]:
         engine = self._engine
         yield "release", package_version()
         yield "ready", "yes" if self.is_ready else "no"
         yield "policy_revision", str(policy_revision)
+        if is_private:
+            yield "private", "yes"
         yield "plain_tcp", "yes" if self.has_plain_tcp else "no"
         if engine.state_machine.feature_level is not None:
             yield "feature_level", str(engine.state_machine.feature_level)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from kvstore._generated import kv
+from kvstore.cluster_key import DEFAULT_USER
 from kvstore.kvd.api.etcd_compat.translation import (
     ApiError,
     GrpcCode,
@@ -99,7 +100,7 @@ class ApiAccess(NamedTuple):
             if self.service.local_users is not None:
                 self.service.local_users.check(peer, [(Operation.WRITE, ALL_KEYS)])
         except RequestError as error:
-            raise ApiError(GrpcCode.PERMISSION_DENIED, f"kvd: {error.message}") from None
+            raise _user_error(error) from None
 
     def admit_without_rights(self, peer: Peer, headers: Mapping[str, str]) -> ApiRequestContext:
         """Do as `admit` does for a login or gRPC's health check, which need no rights.
@@ -125,6 +126,17 @@ class ApiAccess(NamedTuple):
         hosts = self.hosts
         wildcard = "::" if ":" in peer.local_host else "0.0.0.0"  # noqa: S104
         return wildcard in hosts or "" in hosts or (bool(hosts) and _is_local(peer))
+
+
+def _user_error(error: RequestError | kv.kv_error) -> ApiError:
+    """Return the error for a caller whom `LocalUsers` has refused."""
+    text = f"kvd: {error.message}"
+    if error.reason == kv.KV_REASON_PRIVATE:
+        text += (
+            f"; to log in, give etcdctl --user={DEFAULT_USER}:PASSWORD, or get a token from "
+            "/v3/auth/authenticate"
+        )
+    return ApiError(GrpcCode.PERMISSION_DENIED, text)
 
 
 def _is_local(peer: Peer) -> bool:
@@ -253,7 +265,7 @@ class ApiRequestContext:
             if result.code == kv.KV_DENIED and self.service.local_users is not None:
                 if getattr(arg, "key", None) == HEALTH_KEY:  # etcdctl takes this error for health
                     raise error_for_code(kv.KV_DENIED)
-                raise ApiError(GrpcCode.PERMISSION_DENIED, f"kvd: {result.error.message}")
+                raise _user_error(result.error)
             may_repeat = result.code in _LEADER_CODES and (
                 self.is_repeatable or result.error.executed == kv.KV_EXECUTED_NO
             )

@@ -477,6 +477,7 @@ def test_field_names_agree_between_commands(kvd: Kvd) -> None:
     assert set(status["members"][0]) == set(members["members"][0]) - {"match_index"}
     assert set(hashes["nodes"][0]) - {"hash"} <= set(status)
     own_fields = {
+        "private",
         "plain_tcp",
         "healthy",
         "error",

@@ -19,6 +19,7 @@ import time
 from time import monotonic
 from typing import Any, Final
 
+from kvstore.cluster_key import DEFAULT_USER
 from kvstore.hotcache.inspector import ROUND_SECONDS, HotKey, hottest
 from kvstore.hotcache.segments import open_inspector, unsupported_reason
 from kvstore.item import as_json
@@ -70,7 +71,7 @@ class HottestKeys:
                 if policy.may_read(viewer, key.namespace, key.key)
             ]
         else:
-            return {"keys": None, "why": login_instructions(request)}
+            return {"keys": None, "why": login_instructions(request, self.service)}
         return {"keys": [_key_fields(key) for key in keys[:MAX_KEYS]], "why": ""}
 
     async def _read_keys(self, segment: str) -> list[HotKey]:
@@ -110,7 +111,7 @@ async def changes_visible_to(request: HttpRequest, service: KvService) -> dict[s
     """Return the callers that make changes, and the keys that this viewer may see, for JSON."""
     is_operator = is_own_user(request)
     if not is_operator and not request.peer.certificate:
-        return {"callers": None, "keys": None, "why": login_instructions(request)}
+        return {"callers": None, "keys": None, "why": login_instructions(request, service)}
     viewer = None if is_operator else Identity(flavor=0, peer=request.peer)
     return write_rate_fields(await service.recent_changes(viewer), as_json) | {"why": ""}
 
@@ -136,6 +137,11 @@ INSTRUCTIONS: Final = (
 )
 """The text for viewers who may not see the names of keys."""
 
+_CONTAINER_INSTRUCTIONS: Final = (
+    "Key names are shown only inside this node's container, and to owners of a client certificate. "
+    "To see them, run kvctl cache or kvctl status -v there, with docker exec."
+)
+
 _HOST: Final = re.compile(r"(?:\[([^\]]+)\]|([^:]+))(?::\d+)?")
 """The format of the Host header: a name or address, and a port."""
 
@@ -143,8 +149,10 @@ _PROXIED: Final = ("forwarded", "via", "x-real-ip")
 """Headers that proxies add, in addition to those that begin with x-forwarded-."""
 
 
-def login_instructions(request: HttpRequest) -> str:
+def login_instructions(request: HttpRequest, service: KvService) -> str:
     """Return the instructions for a viewer who may not see the names of keys."""
+    if DEFAULT_USER in service.policy.accounts:  # a tunnel would end outside of the container
+        return _CONTAINER_INSTRUCTIONS
     peer = request.peer
     return INSTRUCTIONS.format(port=peer.local_port, s="s" if peer.encrypted else "")
 
