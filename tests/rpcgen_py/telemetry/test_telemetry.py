@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -68,6 +69,20 @@ def spans_by_kind(exporter: InMemorySpanExporter) -> dict[SpanKind, ReadableSpan
     by_kind = {span.kind: span for span in spans}
     assert len(by_kind) == len(spans)
     return by_kind
+
+
+@pytest.mark.logs_traceback("RemoteSystemError: on purpose")
+def test_broken_telemetry_fails_no_call(
+    connected_client: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    fail = Mock(side_effect=RemoteSystemError("on purpose"))  # as from an exporter that uses RPC
+    monkeypatch.setattr("prometheus_client.Gauge.labels", fail)
+    monkeypatch.setattr("opentelemetry.trace.NoOpTracer.start_span", fail)
+    tracing = Tracing(tracer_provider=trace.NoOpTracerProvider())
+    hooks = tracing, PrometheusMetrics(CollectorRegistry())
+    with connected_client(*hooks, client_hooks=hooks) as client:
+        assert client.ADD(operands(5, 3)) == 8
+    assert fail.call_count == len(caplog.messages) == 4
 
 
 def test_call_has_client_and_server_spans(
