@@ -274,7 +274,10 @@ def print_new_cluster(cluster: RestoredCluster, options: argparse.Namespace) -> 
         )
         return
     if cluster.policy is None:
-        write_line("there is no access policy, so any node beyond loopback serves all who connect")
+        write_line(
+            "there is no access policy, so any node beyond loopback serves all who connect, "
+            "unless it is in a private container"
+        )
     else:
         write_line("the access policy, which --policy can replace:")
         for line in cluster.policy.splitlines():
