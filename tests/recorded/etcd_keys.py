@@ -8,7 +8,7 @@ import asyncio
 import json
 import tempfile
 from collections.abc import Iterable
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -16,6 +16,7 @@ from unittest.mock import AsyncMock, patch
 from kvstore._generated import kv
 from kvstore.item import LEASE_OF_KEYS
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.engine.etcd import STORE_ID_PREFIX
 from kvstore.kvd.engine.etcd import client as methods
 from kvstore.kvd.engine.etcd.client import EtcdClient
 from kvstore.kvd.engine.etcd.sessions import EtcdSessions
@@ -159,11 +160,12 @@ def write_files(directory: Path) -> None:
     directory /= "etcd"
     directory.mkdir()
     (policy := directory / "policy.toml").write_text(POLICY)
-    with (
-        tempfile.TemporaryDirectory() as temporary,
-        EtcdCluster(Path(temporary)) as etcd,
-        EtcdKvd(etcd, f"--initial-policy={policy}", f"--cluster-key-file={temporary}/key") as node,
-    ):
+    with ExitStack() as stack:
+        temporary = stack.enter_context(tempfile.TemporaryDirectory())
+        etcd = stack.enter_context(EtcdCluster(Path(temporary)))
+        etcd.ctl("put", "/kv~~/id", STORE_ID_PREFIX.decode() + "ab" * 16)
+        options = f"--initial-policy={policy}", f"--cluster-key-file={temporary}/key"
+        node = stack.enter_context(EtcdKvd(etcd, *options))
         assert answer(node, *FORGOTTEN)["code"] == kv.KV_OK
         asyncio.run(_forget_sessions(EtcdClient(etcd.options)))
         writes = FORGOTTEN, *SESSION_WRITES, *OTHER_WRITES

@@ -7,7 +7,9 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from kvstore._generated.kv import KV_WANT_COUNT
+from msgspec.structs import replace
+
+from kvstore._generated.kv import KV_STORE_ID_EXTENSION, KV_WANT_COUNT, kv_extension, kv_range_args
 from kvstore.client._generated.store import Store
 from kvstore.client.base.flow import LINEARIZABLE
 from kvstore.client.base.validation import key_range
@@ -23,7 +25,7 @@ from rpcgen_py import Connection, connect
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from kvstore._generated.kv import kv_key_range, kv_reply_header
+    from kvstore._generated.kv import kv_key_range, kv_reply_header, kv_request_header
     from kvstore.client.base.flow import Freshness, Send, StoreCall
     from kvstore.client.results import Event
     from rpcgen_py.lowlevel import StreamConnection
@@ -83,6 +85,17 @@ class LowLevelStore(Store):
     def newest_revision(self, keys: kv_key_range, freshness: Freshness = LINEARIZABLE) -> int:
         """Return the cluster's revision. You need only the right to read `keys`."""
         return self.run(reads.page(reads.range_op(keys, want=KV_WANT_COUNT), freshness)).revision
+
+    def identify(self, keys: kv_key_range, freshness: Freshness) -> tuple[int, str]:
+        """Return `newest_revision`, and the store's id, which is "" unless its data is in etcd."""
+        operation = reads.range_op(keys, want=KV_WANT_COUNT)
+        extensions = (kv_extension(KV_STORE_ID_EXTENSION, critical=False, value=b""),)
+
+        def make_arguments(header: kv_request_header) -> kv_range_args:
+            return kv_range_args(replace(header, extensions=extensions), operation)
+
+        page = self.run(reads.page(operation, freshness)._replace(make_arguments=make_arguments))
+        return page.revision, "".join(item.value.decode(errors="replace") for item in page.items)
 
     def past_events(self, key: bytes, start: int, end: int) -> Iterator[Event]:
         """Yield the changes of a key from revision `start` to `end`, and possibly later ones.

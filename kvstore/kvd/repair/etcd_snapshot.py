@@ -1,15 +1,33 @@
-"""Just enough of etcd's file format to find the members and the revision in one of its snapshots.
+"""Just enough of etcd's file format to find the members, revision and stores in a snapshot.
 
 A snapshot is a database of go.etcd.io/bbolt: a B+tree of buckets, which are B+trees of keys. A
 page has a header of 16 bytes, followed by elements of 16 bytes in the order of their keys.
 """
 
+import re
 import struct
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
+from kvstore.kvd.engine.etcd import STORE_ID_PREFIX
+
+_STORE_ID: Final = re.compile(STORE_ID_PREFIX + rb"([0-9a-f]{32})")
+
 _BRANCH_PAGE: Final = 1
 """The flag of a page whose elements point to other pages."""
+
+
+def read_store_ids(file: BinaryIO) -> frozenset[bytes]:
+    """Return the ids of all stores in a snapshot.
+
+    The tree is ordered by revision, so searching its bytes is much faster than visiting each key.
+    """
+    file.seek(0)
+    ids, data = set[bytes](), b""
+    while piece := file.read(1 << 20):
+        data = data[-len(STORE_ID_PREFIX) - 32 :] + piece  # an id may span two pieces
+        ids.update(_STORE_ID.findall(data))
+    return frozenset(ids)
 
 
 def read_members_and_revision(file: BinaryIO) -> tuple[set[bytes], int]:

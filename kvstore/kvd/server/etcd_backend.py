@@ -54,7 +54,7 @@ class EtcdBackend:
             return None
         if self._initial_policy is not None:
             await self._store_policy(engine, self._initial_policy)
-        operations = EtcdOperations(client)
+        operations = EtcdOperations(client, self._etcd.prefix)
         self._stack.callback(operations.stop)
         frontend.kv_service.attach(engine, address=frontend.address)
         frontend.kv_service.start()

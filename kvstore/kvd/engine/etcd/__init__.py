@@ -7,6 +7,7 @@ A node is like a follower: it follows one watch of etcd, and each change leaves 
        ├──► leases                 leases, and the rights of callers on their keys
        ├──► sessions               receipts, with which a repeated change is made only once
        ├──► health                 etcd's leader, version, quota and alarms
+       ├──► tenancy                the store's id, and what keeps it apart from others in etcd
        ├──► unused_leases          leases that end with their last key
        ├──► hot_keys               shared memory, which the feed keeps current
        ├──► watches                all watches of a node, from one watch of etcd (`change_feed`)
@@ -16,9 +17,14 @@ A node is like a follower: it follows one watch of etcd, and each change leaves 
        └──► errors                 what etcd's errors mean, and whether a retry is safe
 """
 
+from typing import Final
+
 from msgspec import Struct
 
 from rpcgen_py import TlsOptions
+
+STORE_ID_PREFIX: Final = b"sunrpc-kv store "
+"""The text before the 32 hexadecimal digits of a store's id, by which a snapshot is searched."""
 
 
 class EtcdOptions(Struct, frozen=True, kw_only=True):

@@ -18,6 +18,7 @@ from kvstore.kvd.engine.etcd.client import (
     EtcdClient,
 )
 from kvstore.kvd.engine.etcd.key_space import to_signed
+from kvstore.kvd.engine.etcd.tenancy import Tenancy
 from kvstore.kvd.mvcc.command_results import RequestError
 
 
@@ -27,8 +28,9 @@ class EtcdOperations:
     A call is a `ReadCall` with the arguments of `admin.x` as `arg`.
     """
 
-    def __init__(self, client: EtcdClient) -> None:
+    def __init__(self, client: EtcdClient, prefix: str) -> None:
         self._client = client
+        self._tenancy = Tenancy(client.call, prefix)
         self._snapshots = AdminSnapshots()
         self.stop = self._snapshots.stop
 
@@ -121,6 +123,7 @@ class EtcdOperations:
         """Return a piece of a snapshot in etcd's own format."""
         snapshot_id = call.arg.snapshot_id
         if not snapshot_id:
+            await self._tenancy.identify(call.wait_deadline)  # so that the snapshot has the id
             # A member answers this read once it has all earlier changes. The same one then sends
             # the snapshot. Without the read, the snapshot could be old.
             request = pb.RangeRequest(key=b"\0", count_only=True)

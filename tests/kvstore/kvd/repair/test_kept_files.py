@@ -1,17 +1,20 @@
 """A backup or an export never replaces one that may have data that it lacks."""
 
 import errno
+import io
 import os
 import random
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from kvstore.kvctl.base.data_files import json_lines
 from kvstore.kvctl.commands.export import open_output
+from kvstore.kvd.engine.etcd import STORE_ID_PREFIX
 from kvstore.kvd.mvcc.state_machine import StateMachine
-from kvstore.kvd.repair.etcd_snapshot import read_members_and_revision
+from kvstore.kvd.repair.etcd_snapshot import read_members_and_revision, read_store_ids
 from kvstore.kvd.repair.saved_snapshot import MAGIC, save
 from tests.kvstore.cluster import Kvd, Server, kvctl
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
@@ -60,6 +63,46 @@ def test_file_is_kept_unless_superseded(
     assert read_files(tmp_path) == {"file": new} | ({"file.kept-1": old} if reason else {})
     message = f"kept the old {path} as {path}.kept-1, because {reason}\n" if reason else ""
     assert "".join(capsys.readouterr()).removeprefix("kvctl: ") == message
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_kept"),
+    [
+        ({}, {"prefix": "a/"}, True),
+        ({}, {"key": "a"}, True),
+        ({}, {"only_namespace": b"\xff"}, True),
+        ({}, {"only_namespace": b""}, True),
+        ({"prefix": "a"}, {"key": "a"}, True),
+        ({"prefix": "a/"}, {"only_namespace": b"shop"}, True),
+        ({"only_namespace": b"shop"}, {"prefix": "a/"}, True),
+        ({"only_namespace": b"shop"}, {"only_namespace": b"shop"}, False),
+        ({"only_namespace": b"shop"}, {"only_namespace": b"shop2"}, False),
+        ({"only_namespace": b"shop", "prefix": "a/"}, {}, False),
+        ({"prefix": "log/1/"}, {"prefix": "log/2/"}, False),
+        ({"key": "a"}, {"key": "ab"}, False),
+        ({"store_id": "1"}, {"store_id": "1"}, False),
+        ({"store_id": "1"}, {"store_id": "2"}, True),
+        ({"store_id": "1"}, {}, True),
+        ({}, {"store_id": "1"}, True),
+    ],
+)
+def test_export_is_kept_if_new_one_lacks_its_keys(
+    tmp_path: Path, old: dict[str, Any], new: dict[str, Any], is_kept: bool
+) -> None:
+    def export(only_namespace: bytes | None = None, store_id: str = "", **keys: str) -> None:
+        header = {"cluster_id": "1", "revision": 10} | (keys or {"prefix": ""})
+        with open_output(str(tmp_path / "file")) as write:
+            write(b"".join(json_lines([], header, only_namespace, store_id)))
+
+    export(**old)
+    export(**new)
+    assert (tmp_path / "file.kept-1").exists() == is_kept
+
+
+@pytest.mark.parametrize("offset", [0, 1, 20, 47, 48])
+def test_store_id_is_found_across_pieces(offset: int) -> None:
+    data = bytes((1 << 20) - offset) + STORE_ID_PREFIX + b"ab" * 16
+    assert read_store_ids(io.BytesIO(data)) == {b"ab" * 16}
 
 
 def test_kept_files_are_never_overwritten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,22 +173,26 @@ def test_node_that_lost_its_data_replaces_no_backup(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_etcd_that_lost_its_data_replaces_no_backup(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
-    with EtcdCluster(tmp_path) as etcd:
-        with EtcdKvd(etcd) as node:
-            for _ in range(2):
-                node.ctl("put", "k", "v")
-                assert back_up(node, backups) == ""
+    with EtcdCluster(tmp_path) as etcd, EtcdKvd(etcd) as node:
+        for _ in range(2):
+            node.ctl("put", "k", "v")
+            assert back_up(node, backups) == ""
         etcd.kill(0)
         shutil.rmtree(tmp_path / "m0")
         etcd.restart(0)  # the same options give it the same ids
-        with EtcdKvd(etcd) as node:
-            check_backups_are_kept(node, backups, "is above 1")
+        for _ in range(5):
+            etcd.ctl("put", "/kv/heartbeat", "")
+        check_backups_are_kept(node, backups, "it is from another cluster")
+        store_id = etcd.ctl("get", "--print-value-only", "/kv~~/id").strip()
+        node.kill()  # it has warned of the outage
     (other := tmp_path / "other").mkdir()
     for path in backups.glob("*.kept-1"):
         path.unlink()
-    with EtcdCluster(other) as etcd, EtcdKvd(etcd) as node:
-        node.ctl("put", "k", "v")
-        check_backups_are_kept(node, backups, "it is from another cluster")
+    with EtcdCluster(other) as etcd:
+        etcd.ctl("put", "/kv~~/id", store_id)  # as after a restore
+        with EtcdKvd(etcd) as node:
+            node.ctl("put", "k", "v")
+            check_backups_are_kept(node, backups, "it is from another cluster")
 
 
 @pytest.mark.slow

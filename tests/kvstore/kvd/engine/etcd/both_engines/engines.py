@@ -39,6 +39,8 @@ class Engines:
         self._session: kv.kv_session_open_ok | None = None
         self._sequence = 0
         self.excused: Counter[str] = Counter()
+        for node in (own, archive):  # in etcd, the store's id has taken a revision
+            put(node, b"k", name_space=RECEIPTS)
 
     def open_session(self) -> None:
         """From now on, send half of the changes to etcd in a session, once through each node."""
