@@ -2,7 +2,17 @@
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
+
+
+def is_world_readable(file: Path) -> bool:
+    """Return whether the modes of a file and its directories certainly let every user read it."""
+    with suppress(OSError):  # whoever reads the file reports this
+        file = file.resolve()
+        is_reachable = all(directory.stat().st_mode & 0o001 for directory in file.parents)
+        return is_reachable and file.is_file() and bool(file.stat().st_mode & 0o004)
+    return False
 
 
 def is_mounted_secret(file: Path) -> bool:
