@@ -2,9 +2,12 @@
 
 import os
 import re
+import runpy
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -62,7 +65,8 @@ def serve(*handlers):
     with rpcgen_py.Server() as server:
         for handler in handlers:
             server.add(handler)
-        sys.argv[1:] = [str(server.listen("tcp://127.0.0.1:0"))]
+        methods = [name for handler in handlers for name in vars(type(handler)) if name[:2] != "__"]
+        sys.argv[1:] = [str(server.listen("tcp://127.0.0.1:0")), *methods]
         server.start()
         runpy.run_module(f"{name}_client", run_name="__main__")
 
@@ -70,7 +74,7 @@ rpcgen_py.serve = serve
 for name in sys.argv[1:]:
     runpy.run_module(f"{name}_server", run_name="__main__")
 """
-"""A script that runs each named module's client against its server, without rpcbind."""
+"""A script that lets each named module's client call all of its server, without rpcbind."""
 
 
 def python(*words: str | Path) -> str:
@@ -133,7 +137,9 @@ def test_samples_run_as_they_are(run: Run, directory: Path, rpcbind: bool) -> No
     with PrivateHost(rpcbind=rpcbind) as host:
         server = host.start(sys.executable, directory / "shop_server.py")
         assert first_line(server.stdout).startswith("Serving SHOP_V1 at")
-        client = host.run(sys.executable, directory / "shop_client.py", "localhost")
+        client = host.run(
+            sys.executable, directory / "shop_client.py", "localhost", "FIND", "RESTOCK"
+        )
         assert (client.returncode, client.stderr) == (0, "")
         assert client.stdout.startswith("FIND: found_default()\nRESTOCK: item(name=''")
 
@@ -141,12 +147,39 @@ def test_samples_run_as_they_are(run: Run, directory: Path, rpcbind: bool) -> No
 def test_client_needs_host_and_says_what_it_does(run: Run) -> None:
     write({"shop.x": SHOP})
     run("compile -a shop.x")
-    assert "EVERY procedure with made-up values" in " ".join(
+    assert "made-up values, which can change" in " ".join(
         python("shop_client.py", "--help").split()
     )
     process = subprocess.run([sys.executable, "shop_client.py"], capture_output=True, check=False)
     assert process.returncode == 2
-    assert process.stderr.startswith(b"usage: shop_client.py [-h] host")
+    assert process.stderr.split()[:4] == b"usage: shop_client.py [-h] host".split()
+
+
+@pytest.mark.parametrize(
+    ("procedures", "words", "calls"),
+    [
+        ("int GET(void) = 1; void WIPE(void) = 2;", "GET", "GET"),
+        ("int GET(void) = 1; void WIPE(void) = 2;", "GET WIPE", "GET WIPE"),
+        ("int GET(void) = 1; void WIPE(void) = 2;", "", None),
+        ("int GET(void) = 1; void WIPE(void) = 2;", "GET TYPO", None),
+        ("int GET(void) = 0; void WIPE(void) = 1;", "", None),
+        ("int GET(void) = 1;", "", "GET"),
+        ("void PING(void) = 0;", "", "PING"),
+        ("void PING(void) = 0; int GET(void) = 1;", "", "GET"),
+        ("void PING(void) = 0; int GET(void) = 1;", "PING", "PING"),
+    ],
+)
+def test_client_calls_named_procedures_or_the_only_one(
+    run: Run, monkeypatch: pytest.MonkeyPatch, procedures: str, words: str, calls: str | None
+) -> None:
+    write({"shop.x": f"program P {{ version V {{ {procedures} }} = 1; }} = 0x20000124;"})
+    run("compile -Sc -o client.py shop.x")
+    monkeypatch.setitem(sys.modules, "shop", shop := MagicMock())
+    monkeypatch.setattr(sys, "argv", ["client.py", "localhost", *words.split()])
+    with pytest.raises(SystemExit, match="2") if calls is None else nullcontext():
+        runpy.run_path("client.py")
+    client = shop.VClient.return_value.__enter__.return_value
+    assert [call[0] for call in client.method_calls] == (calls or "").split()
 
 
 @pytest.mark.core
@@ -254,7 +287,7 @@ def test_every_kind_of_type_and_name(run: Run) -> None:
     hiding = "struct s { opaque id[2]; des_block key; };" + program(
         "s Context(s bytes)", "s ping(s tirpc, s serve)", "s class(s self)", "s timeout(s ping)"
     )
-    names = ["ping", "client", "host", "parser", "serve", "print", "context", "self"]
+    names = ["ping", "client", "args", "parser", "serve", "print", "context", "self"]
     write({f"{name}.x": hiding for name in names})
     write({"outer.x": '#include "shop.x"\n' + program("item GET(found)"), "shop.x": SHOP})
     write({"api/__init__.py": "", "wordy.x": SHOP.replace("SHOP_V1", "VERY_" * 9 + "LONG")})
