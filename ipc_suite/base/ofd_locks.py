@@ -63,9 +63,14 @@ def in_use(descriptor: int) -> bool:
 
 def is_locked(descriptor: int, byte: int) -> bool:
     """Return whether another process has locked the byte."""
-    query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0)
-    lock_type: int = _FLOCK.unpack(fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, query))[0]
-    return lock_type != fcntl.F_UNLCK
+    return find_lock(descriptor, byte, 1) is not None
+
+
+def find_lock(descriptor: int, start: int, length: int) -> tuple[int, int] | None:
+    """Return the start and the length of any lock that another process has in a range of bytes."""
+    query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, length, 0)
+    kind, _, start, length, _ = _FLOCK.unpack(fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, query))
+    return None if kind == fcntl.F_UNLCK else (start, length)
 
 
 def lock_shared(descriptor: int) -> None:

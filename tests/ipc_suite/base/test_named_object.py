@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from copy import copy
 from functools import partial
 from importlib.util import find_spec
@@ -627,6 +627,7 @@ def test_channel_ends_cannot_be_pickled(name: str, kind: type[RingReceiver] | st
         (RingReceiver, lambda ring: ring.receive(timeout=30)),
     ],
 )
+@pytest.mark.usefixtures("discard")
 def test_removed_object_is_noticed(
     name: str, open_object: Callable[[str], Mutex], use: Callable[[Mutex], object]
 ) -> None:
@@ -634,9 +635,28 @@ def test_removed_object_is_noticed(
     shared = open_object(name)
     for path in DIRECTORY.glob(f"ipc_suite.*.{name}"):
         path.unlink()
+    with pytest.raises(ObjectExistsError, match=r"still in use.*set RemoveIPC=no"):
+        open_object(name)
+    assert not list(DIRECTORY.glob(f"ipc_suite.*.{name}"))
     with pytest.raises(ClosedError, match="set RemoveIPC=no"):
         use(shared)
+    open_object(name).close()  # as the error advises, even without closing the old one
     shared.close()
+
+
+def test_removed_object_blocks_its_name_until_last_user_ends(name: str) -> None:
+    with closing(Mutex(name)), closing(Mutex(f"{name}-2")):
+        user = fork(lambda: time.sleep(60))
+    try:
+        object_path("mutex", name).unlink()
+        with pytest.raises(ObjectExistsError, match="still in use"):
+            Mutex(name)
+        Mutex(f"{name}-2").close()
+    finally:
+        os.kill(user, signal.SIGKILL)
+        os.waitpid(user, 0)
+    Mutex(name).close()
+    Mutex(f"{name}-2").close()
 
 
 def test_kernel_objects_of_deleted_file_are_removed(name: str) -> None:
@@ -647,6 +667,8 @@ def test_kernel_objects_of_deleted_file_are_removed(name: str) -> None:
     removed.add_kernel_object("sysv-semaphores", key)
     SemaphoreSet(key, 1, mode=0o600)
     removed.path.unlink()
+    with pytest.raises(ClosedError):
+        removed.check()
     other = share(name)
     removed.close()
     assert is_unused_key("sysv-semaphores", key)
