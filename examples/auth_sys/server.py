@@ -5,19 +5,17 @@ from typing import Any
 
 from board import BOARD_V1Server, notice
 
-from rpcgen_py import AUTH_SYS, Context, Identity, Policy, Procedure, serve
+from rpcgen_py import Context, Identity, Policy, Procedure, serve, verify_auth_sys
 from rpcgen_py.errors import AuthStat
 
 
 def admit_only(users: set[int], groups: set[int]) -> Policy:
     """Return a policy that admits these users, and the members of these groups."""
 
-    def policy(caller: Identity, _procedure: Procedure[..., Any]) -> bool | AuthStat:
-        if caller.flavor != AUTH_SYS:
+    def policy(caller: Identity, procedure: Procedure[..., Any]) -> bool | AuthStat:
+        # A local user can forge the source of a datagram, and with it the kernel's answer.
+        if caller.peer.transport == "udp" or not verify_auth_sys(caller, procedure):
             return AuthStat.AUTH_TOOWEAK
-        # For a caller on this host, the kernel reports the real user.
-        if caller.peer.owner not in {None, caller.uid}:
-            return AuthStat.AUTH_REJECTEDCRED
         # `gid` is the caller's first group, and `gids` are its other groups.
         if caller.uid in users or not groups.isdisjoint([caller.gid, *caller.gids]):
             return True

@@ -17,7 +17,7 @@ from sunrpc_calc._generated import calc
 from tests.rpcgen_py.runtime.transport.harness import hosting
 
 RPC_NAMES = """connect connect_async load Server Server.add Server.listen require_auth_sys AuthSys
-    Context Identity Hook TlsOptions RpcError XdrError testing.connect_to"""
+verify_auth_sys     Context Identity Hook TlsOptions RpcError XdrError testing.connect_to"""
 STORE_NAMES = "connect connect_async Store AsyncStore Item KvError"
 METHODS = "get range count watch follow put delete update txn lease register lock election"
 NAMES = [

@@ -87,6 +87,25 @@ def test_local_caller_cannot_post_as_another_user(directory: Path) -> None:
         stub.POST_NOTICE("forged")
 
 
+def test_policy_refuses_udp(directory: Path) -> None:
+    program = """
+import os, server
+from board import BOARD_V1Client
+from rpcgen_py import AuthError, AuthSys, Server
+
+with Server(policy=server.admit_only({os.geteuid()}, set())) as rpc_server:
+    rpc_server.add(server.Board())
+    address = rpc_server.listen("udp://127.0.0.1:0")
+    rpc_server.start()
+    with BOARD_V1Client(address, auth=AuthSys.of_process()) as client:
+        try:
+            client.READ_NOTICE()
+        except AuthError as error:
+            print(error.stat.name)
+"""
+    assert run(directory, sys.executable, "-c", program).stdout == "AUTH_TOOWEAK\n"
+
+
 class EmptyAuthSys:
     """An AUTH_SYS credential without a body."""
 
@@ -96,7 +115,7 @@ class EmptyAuthSys:
 
 def test_denied_caller_cannot_flood_or_forge_log(directory: Path) -> None:
     board = load(directory / "board.x")
-    forger = AuthSys(1000, 1000, machine_name="\ndenied: somebody else")
+    forger = AuthSys(os.geteuid(), 1000, machine_name="\ndenied: somebody else")
     with serving(directory, "--users=4242") as (server, port):
         for auth, count, stat in (
             (AuthNone(), 1, AuthStat.AUTH_TOOWEAK),
@@ -110,7 +129,9 @@ def test_denied_caller_cannot_flood_or_forge_log(directory: Path) -> None:
                     assert error_info.value.stat is stat
         server.terminate()
         _, log = server.communicate()
-    anonymous, invalid, *lines = re.sub(r":\d+ ", ":50712 ", log).splitlines()
+    anonymous, invalid, *lines = (
+        re.sub(r":\d+ ", ":50712 ", log).replace(f"uid {os.geteuid()},", "uid 1000,").splitlines()
+    )
     assert anonymous.endswith("(no credential) tried to call READ_NOTICE: AUTH_TOOWEAK")
     assert invalid.endswith("sent an invalid AUTH_SYS credential")
     assert BURST - 1 <= len(lines) < 2 * BURST

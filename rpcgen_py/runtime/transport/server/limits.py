@@ -105,7 +105,7 @@ def takes_server_options[F: Callable[..., object]](function: F) -> F:
         for name in options:
             if name not in parameters:
                 names = ", ".join(sorted(parameters.keys() - {"self"}))
-                advice = "policy=require_auth_sys, or flavors=" if name == "auth" else names
+                advice = "policy=verify_auth_sys, or flavors=" if name == "auth" else names
                 raise TypeError(f"{type(server).__name__} has no option {name!r}; use {advice}")
         function(server, *args, **options)
 

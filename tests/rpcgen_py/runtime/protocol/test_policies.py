@@ -1,12 +1,26 @@
 """Policies fail closed: only True allows a call, on every kind of server."""
 
+import os
 from functools import partial
 from itertools import product
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from rpcgen_py import AsyncServer, AuthNone, AuthSys, Hook, Server, connect, require_auth_sys
+from rpcgen_py import (
+    AUTH_SYS,
+    AsyncServer,
+    AuthNone,
+    AuthSys,
+    Hook,
+    Identity,
+    Peer,
+    Server,
+    connect,
+    require_auth_sys,
+    verify_auth_sys,
+)
 from rpcgen_py.errors import AuthError, AuthStat, RemoteSystemError
 from rpcgen_py.runtime._generated.rpc_msg import auth_stat
 from rpcgen_py.testing import connect_to
@@ -152,6 +166,28 @@ def test_require_auth_sys() -> None:
         assert client.ADD(operands(5, 3)) == 8
     with CALC_V1Client(connect_as()) as client, pytest.raises(AuthError, match="AUTH_TOOWEAK"):
         client.ADD(operands(5, 3))
+
+
+@pytest.mark.core
+@pytest.mark.needs("socket owners")
+@pytest.mark.parametrize("transport", ["tcp", "udp", "unix"])
+def test_verify_auth_sys(transport: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    at = f"unix://{tmp_path}/s" if transport == "unix" else f"{transport}://127.0.0.1:0"
+    with hosting(Adder(), kind="threads", policy=verify_auth_sys, at=at) as address:
+        with CALC_V1Client(connect(address, auth=AuthSys.of_process())) as client:
+            assert client.ADD(operands(5, 3)) == 8
+        for auth, stat in (None, "TOOWEAK"), (AuthSys(os.geteuid() + 1, 0), "REJECTEDCRED"):
+            with (
+                CALC_V1Client(connect(address, auth=auth)) as client,
+                pytest.raises(AuthError, match=stat),
+            ):
+                client.ADD(operands(5, 3))
+    assert f"its socket belongs to uid {os.geteuid()}; to believe such callers" in caplog.text
+
+
+def test_verify_auth_sys_believes_other_hosts() -> None:
+    remote = Identity(AUTH_SYS, peer=Peer("tcp", "192.0.2.1", 700), uid=0)
+    assert verify_auth_sys(remote, CALC_V1.ADD) is True
 
 
 def test_only_a_caller_without_credentials_is_told_to_send_some() -> None:
