@@ -3,13 +3,18 @@
 Unix sockets have SO_PEERCRED for this, but TCP and UDP have no such option. Instead, Linux
 describes any socket in the network namespace if you know its two ends: see sock_diag(7). Other
 systems don't, and neither do some sandboxes and emulators.
+
+The shortcut of `kvctl` uses this module, so it avoids `socket` and `typing`, which load slowly.
 """
 
+import _socket
 import errno
-import socket
-import struct
 import sys
-from typing import Final, Literal
+from _struct import Struct
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Final, Literal
 
 type End = tuple[str, int]
 """An IP address and a port."""
@@ -32,11 +37,11 @@ _ANY: Final = 0xFFFFFFFF  # any state, or any cookie
 _TCP_LISTEN: Final = 10
 _LOOPBACK: Final = 1  # this interface index also matches sockets that are bound to no interface
 
-_REQUEST: Final = struct.Struct("=IHH8xBB2xI2s2s16s16sIII")
+_REQUEST: Final = Struct("=IHH8xBB2xI2s2s16s16sIII")
 """`nlmsghdr` (length, type, flags) and `inet_diag_req_v2` (family, protocol, states, two ports, two
 addresses, interface, cookie)."""
 
-_REPLY: Final = struct.Struct("=4xH10xxB62xII")
+_REPLY: Final = Struct("=4xH10xxB62xII")
 """`nlmsghdr` (type) and `inet_diag_msg` (state, user id, inode)."""
 
 
@@ -80,16 +85,19 @@ def _describe(protocol: _Protocol, own: End, remote: End) -> tuple[int, int, int
     """
     if sys.platform != "linux":
         return 0, 0, 0
-    family = socket.AF_INET6 if ":" in own[0] else socket.AF_INET
+    family = _socket.AF_INET6 if ":" in own[0] else _socket.AF_INET
     # For UDP, Linux expects the two ends in the opposite order.
     ends = (own, remote) if protocol == "tcp" else (remote, own)
     ports = [port.to_bytes(2) for _, port in ends]
-    ips = [socket.inet_pton(family, host.partition("%")[0]) for host, _ in ends]
+    ips = [_socket.inet_pton(family, host.partition("%")[0]) for host, _ in ends]
     header = _REQUEST.size, _BY_FAMILY, _NLM_F_REQUEST
-    number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
+    number = _socket.IPPROTO_TCP if protocol == "tcp" else _socket.IPPROTO_UDP
     request = _REQUEST.pack(*header, family, number, _ANY, *ports, *ips, _LOOPBACK, _ANY, _ANY)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
+    kernel = _socket.socket(_socket.AF_NETLINK, _socket.SOCK_RAW, _SOCK_DIAG)
+    try:
         kernel.send(request)
-        reply = kernel.recv(4096, socket.MSG_DONTWAIT)  # it is ready when `send` returns
+        reply = kernel.recv(4096, _socket.MSG_DONTWAIT)  # it is ready when `send` returns
+    finally:
+        kernel.close()
     kind, state, user_id, inode = _REPLY.unpack_from(reply.ljust(_REPLY.size))
     return (state, user_id, inode) if kind == _BY_FAMILY else (0, 0, 0)

@@ -5,7 +5,7 @@ from typing import Final, cast
 
 import rpcgen_py
 from kvstore._generated import kv
-from kvstore.errors import InvalidRequestError, NodeUnreachableError
+from kvstore.errors import KvError, NodeUnreachableError
 from rpcgen_py import Address, parse_address
 from rpcgen_py.errors import ConnectError, RpcError
 from rpcgen_py.lowlevel import FoundAddress, RotatingAddress, resolve
@@ -31,7 +31,7 @@ def look_up_port(address: str, seconds: float, check: Callable[[str], None]) -> 
     restarts on another port. The exception is a name for several hosts: an rpcbind still names its
     node when that has failed, so the name gets the port, as a `RotatingAddress`.
 
-    rpcbind may name any address, so each must pass `check`, which raises `InvalidRequestError`.
+    rpcbind may name any address, so each must pass `check`, which raises a `KvError`.
     """
     host, seconds = parse_server(address).host, min(seconds, _MAX_SECONDS)
     try:
@@ -51,7 +51,7 @@ def look_up_port(address: str, seconds: float, check: Callable[[str], None]) -> 
     def locate_again(**options: float) -> str:
         try:
             check(moved := cast("FoundAddress", found).locate_again(**options))
-        except InvalidRequestError as error:
+        except KvError as error:
             raise ConnectError(str(error)) from None
         return moved
 
