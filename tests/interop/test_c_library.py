@@ -191,6 +191,8 @@ def test_valid_servers(driver: Path) -> None:
         ("KVCTL_AUTH", "kerberos", "has no Kerberos"),
         ("KVCTL_USER", "app", "needs a user and a password"),
         ("KVCTL_NAMESPACE", "n" * 256, "name_space is too long"),
+        ("KVCTL_OVERRIDDEN_SERVER", "", "does not inherit --server.*set KVCTL_SERVER"),
+        ("KVCTL_OVERRIDDEN_NAMESPACE", "", "does not inherit --namespace.*set KVCTL_NAMESPACE"),
         ("password", "secret", "needs a user and a password"),
         ("tls_ca", "/missing", "/missing: No such file|TLS"),
     ],
@@ -219,6 +221,12 @@ def test_unused_variable_may_have_windows_line_end(driver: Path) -> None:
         {"KVCTL_USER": "x\r", "KVCTL_PASSWORD": "x\r", "user": "app", "password": "x"},
     ):
         assert open_error(driver, None, **settings) == ""
+
+
+def test_program_under_kvctl_may_name_its_own_target(driver: Path) -> None:
+    marks = {"KVCTL_OVERRIDDEN_SERVER": "h:1", "KVCTL_OVERRIDDEN_NAMESPACE": ""}
+    assert open_error(driver, "h:1", KVCTL_SERVER="h:1", **marks) == ""
+    assert open_error(driver, None, KVCTL_SERVER="h:2", name_space="own", **marks) == ""
 
 
 def test_variables_apply_only_without_servers(driver: Path) -> None:
