@@ -3,6 +3,8 @@
 If etcd's image cannot be pulled, the tests build one from the host's etcd binaries.
 """
 
+import json
+import os
 import re
 import shlex
 import shutil
@@ -15,9 +17,12 @@ from tests.containers.containers import (
     Containers,
     build_kvd,
     docker,
+    docker_output,
     has_image,
+    is_refused,
     running,
 )
+from tests.docs.pages import PATH, run
 from tests.kvstore.cluster import kvctl, within
 from tests.kvstore.kvd.engine.etcd.cluster import program
 
@@ -60,14 +65,31 @@ def put(containers: Containers, value: str) -> bool:
 
 
 def test_documented_commands_work(containers: Containers) -> None:
-    (words,) = re.findall(r"# +kvctl --server=\S+ (.*)", (PROJECT / FILE).read_text())
-    result = kvctl(*shlex.split(words), server=",".join(containers.servers))
+    (words,) = re.findall(r"# +(eval .*\n)# +(kvctl .*)", (PROJECT / FILE).read_text())
+    script = "".join(words).replace(f"docker compose --file {FILE}", shlex.join(containers.command))
+    result = run("bash", "-ec", script, env=os.environ | {"PATH": PATH})
     assert result.returncode == 0, result.stderr
     output = containers.inside("etcd1", "etcdctl", "get", "/kv/mykey")
     assert output == "/kv/mykey\nHello World\n"
     for server in containers.servers:
         assert kvctl("--timeout=20", "get", "mykey", server=server).stdout == b"Hello World\n"
     assert within(60, lambda: {containers.health(f"kvd{n}") for n in (1, 2)} == {"healthy"})
+
+
+def test_strangers_reach_neither_nodes_nor_etcd(containers: Containers) -> None:
+    for server in containers.servers:
+        assert within(60, lambda server=server: is_refused(server, "get", "mykey"))
+    for number in (1, 2, 3):
+        template = "--format={{json .NetworkSettings.Networks}}"
+        (name,) = json.loads(
+            docker_output("inspect", template, containers.container(f"etcd{number}"))
+        )
+        assert name != containers.network
+    (network,) = json.loads(docker_output("network", "inspect", name))
+    assert network["Internal"]
+    subnet = network["IPAM"]["Config"][0]["Subnet"]
+    host = run("ip", "-oneline", "address", "show", "to", subnet)
+    assert (host.returncode, host.stdout) == (0, "")  # so it has no route to etcd
 
 
 def test_change_reaches_all_containers(containers: Containers) -> None:
