@@ -43,7 +43,7 @@ def work(store: kvstore.Store) -> None:
     """Do jobs while holding the lock. After an outage, wait for the lock again."""
     while True:
         print("waiting for the lock", flush=True)
-        with store.lock("worker", ttl=10) as held:
+        with suppress(kvstore.LockLostError), store.lock("worker", ttl=10) as held:
             try:
                 do_jobs(store, held)
             except kvstore.KvError as error:

@@ -1,4 +1,4 @@
-"""Conversion of RPC errors and error replies to `kvstore.errors`."""
+"""Conversion of RPC errors and error replies to `kvstore.errors`, as callers get them."""
 
 import re
 from typing import Any, Final
@@ -49,6 +49,46 @@ _ERROR_CLASSES: Final[dict[int, type[KvError]]] = {
 }
 
 
+def _copy_as(error_class: type[KvError], error: KvError) -> KvError:
+    copy = error_class(*error.args)
+    vars(copy).update(vars(error))
+    return copy.with_traceback(error.__traceback__)
+
+
+def _retryable_subclass(error_class: type[KvError], builtin: type[OSError]) -> type[KvError]:
+    """Return a subclass that is also a `builtin`, and looks like `error_class` in tracebacks."""
+
+    def reduce(error: KvError) -> tuple[object, ...]:  # pickle would find `error_class` by the name
+        return for_caller, (_copy_as(error_class, error),)
+
+    body = {"__module__": errors.__name__, "__doc__": error_class.__doc__, "__reduce__": reduce}
+    return type(error_class.__name__, (error_class, builtin), body)
+
+
+_RETRYABLE_CLASSES: Final = {
+    error_class: _retryable_subclass(error_class, builtin)
+    for error_class, builtin in (
+        (errors.DeadlineExceededError, TimeoutError),
+        (errors.NodeBusyError, TimeoutError),
+        (errors.NoQuorumError, TimeoutError),
+        (errors.StaleNodeError, TimeoutError),
+        (errors.UnavailableError, TimeoutError),
+        (errors.NodeUnreachableError, ConnectionError),
+        (errors.StoreClosedError, ConnectionError),
+        (errors.TlsHandshakeError, ConnectionError),
+    )
+}
+
+
+def for_caller(error: KvError) -> KvError:
+    """Return the error, as a `TimeoutError` or `ConnectionError` if generic code may retry it.
+
+    Call this when the operation has ended, because until then `may_have_executed` can become true.
+    """
+    retryable_class = None if error.may_have_executed else _RETRYABLE_CLASSES.get(type(error))
+    return error if retryable_class is None else _copy_as(retryable_class, error)
+
+
 def check_reply(reply: Any) -> Any:
     """Return the reply if the call succeeded. Raises the matching `KvError` if it failed."""
     result = reply.result
@@ -68,6 +108,9 @@ def check_reply(reply: Any) -> Any:
         error.set_progress("the change was made")
     if details.reason == kv.KV_REASON_NO_MAJORITY:
         error.details = ("for details, see kvctl health",)
+    elif details.reason == kv.KV_REASON_PRIVATE:
+        step = "pass user= and password= to connect, or eval that output and pass no address"
+        error.details = (f"to log in, {step}",)
     if isinstance(error, errors.CompactedError):
         error.compacted_revision = reply.header.compacted_revision
     raise error

@@ -31,6 +31,8 @@ from kvstore.errors import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from kvstore.client.base.flow import Flow
     from kvstore.client.calls.call_runner import CallRunner
     from kvstore.client.calls.leases import LeaseKeeper
@@ -68,6 +70,8 @@ class Candidate:
         self.keeper = keeper
         keeper.checks_expiry = False  # keeps the place in the queue through an outage
         self.revision = 0
+        self.is_loss_known = False
+        """True once the application has learned that it no longer holds the lock."""
         self._queue_revision = 0
 
     @property
@@ -117,6 +121,11 @@ class Candidate:
                     runner.report_outage(error)
                 # Pause as after a failed renewal, but not for days: the lease may be revoked.
                 yield Sleep(min(self.keeper.ttl / 10, POLL_SECONDS, remaining))
+
+    def report_loss(self, on_lost: Callable[[], object]) -> object:
+        """Call the application's `on_lost`, and return its result."""
+        self.is_loss_known = True
+        return on_lost()
 
     def _check_remaining(self, runner: CallRunner) -> float:
         now = runner.clock()

@@ -70,6 +70,10 @@ class Application:
                 async with asyncio.timeout(limit) as timeout:
                     await program(self)
             except OUTAGE_ERRORS as error:
+                invites_retry = isinstance(error, TimeoutError | ConnectionError)
+                self.ledger.require(
+                    "errors", not (invites_retry and error.may_have_executed), error
+                )
                 world.counts[f"programs ended by {type(error).__name__}"] += 1
             except (errors.KvError, TimeoutError) as error:
                 is_expected = timeout.expired() and not isinstance(error, errors.KvError)

@@ -185,6 +185,10 @@ async def use_healthy_cluster(app: Application) -> None:
         await (await successor).release()
     is_released = lease_id not in leases and ledger.lock_holder("last") is None
     ledger.require("releases", is_released and ledger.item(b"own/last") is None)
+    with suppress(errors.LockLostError):
+        async with store.lock("last", ttl=1) as held:
+            await store.lease_revoke(int(held.key[-16:], 16))
+        ledger.require("reports of a loss", False, "the block has ended without an error")
 
 
 async def wait_for_cluster(app: Application) -> None:

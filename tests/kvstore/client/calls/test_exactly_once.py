@@ -28,6 +28,32 @@ def test_all_changes_have_sequence_numbers(cluster: Cluster, store: Any) -> None
     assert lowest_numbers == {number: number for number in range(1, 6)}
 
 
+def test_unknown_write_is_no_timeout_error(cluster: Cluster, connect: Connect) -> None:
+    faults = cluster.nodes[0].faults
+    with connect(cluster.nodes[0].address, timeout=60.0, exactly_once=False) as store:
+        txn = store.txn()
+        txn.then.put("k", "v")
+        for write, earlier_calls in (
+            (partial(store.put, "k", "v"), 0),
+            (partial(store.put, "k", "v", if_revision=0), 0),
+            (partial(store.put, "k", "v", ttl=60), 1),
+            (partial(store.update, "k", lambda _: "w"), 1),
+            (partial(store.delete, prefix="k"), 0),
+            (txn.commit, 0),
+            (partial(store.lease_grant, 60, lease=7), 0),
+            (partial(store.lease_revoke, 7), 0),
+        ):
+            faults.extend(["pass"] * earlier_calls + ["unknown_result"])
+            with pytest.raises(errors.DeadlineExceededError) as excinfo:
+                write()
+            assert excinfo.value.may_have_executed
+            assert not isinstance(excinfo.value, OSError)
+        faults.append("unknown_result")
+        with pytest.raises(TimeoutError) as timeout:  # a candidate's writes expire
+            store.lock("k", wait=0).__enter__()
+        assert not vars(timeout.value)["may_have_executed"]
+
+
 def test_acknowledged_results_are_dropped(cluster: Cluster, connect: Connect) -> None:
     with connect(cluster.servers) as store:
         for number in range(20):

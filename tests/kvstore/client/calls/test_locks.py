@@ -85,6 +85,13 @@ def test_holder_is_notified_when_key_is_deleted(kvd: Kvd, connect: Connect, kind
             assert next_lock.revision > held_lock.revision
 
 
+def test_block_raises_if_on_lost_had_no_time_to_run(
+    store: Any, skip_time: Callable[[float], None]
+) -> None:
+    with pytest.raises(errors.LockLostError), store.lock("paused", ttl=TTL, on_lost=lambda: None):
+        skip_time(TTL)
+
+
 def test_released_lock_is_not_reported_as_lost(kvd: Kvd, connect: Connect) -> None:
     notifications: list[str] = []
     with connect(kvd.server) as store:

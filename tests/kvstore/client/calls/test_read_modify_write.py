@@ -257,7 +257,7 @@ def test_close_ends_queued_updates(cluster: Cluster) -> None:
         changes = [pool.submit(store.update, "n", Counter()) for _ in range(3)]
         assert within(60, lambda: cluster.headers("KV_GET"))
         store.close()
-        assert {type(change.exception(60)) for change in changes} == {errors.StoreClosedError}
+        assert all(isinstance(change.exception(60), errors.StoreClosedError) for change in changes)
 
 
 PROGRAM = """

@@ -86,6 +86,7 @@ def test_close_ends_pending_call(kvd: Kvd, connect: Connect, changes: bool) -> N
             assert time.monotonic() - start_time < SOON
         assert isinstance(error, errors.StoreClosedError)
         assert error.may_have_executed == changes
+        assert isinstance(error, ConnectionError) != changes
 
 
 @pytest.mark.timed

@@ -140,6 +140,7 @@ def _converted_errors() -> Iterator[None]:
         yield
     except errors.KvError as error:
         cause = error
+        assert not (cause.may_have_executed and isinstance(cause, OSError)), "it invites a retry"
         raise ClientError(
             str(error),
             lambda kind: isinstance(cause, kind),
