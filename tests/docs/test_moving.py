@@ -1,5 +1,6 @@
 """The section "Migration" of etcd.md, followed in both directions with a policy and a lock."""
 
+import json
 import re
 import shutil
 from pathlib import Path
@@ -58,7 +59,7 @@ class Reader:
         assert code == 1
         assert "policy set keys.jsonl" in errors
         assert f"--bump-revision={self._revision + 10**6} " in errors
-        assert node.ctl("export").endswith(b'{"count":0}\n')
+        assert json.loads(node.ctl("export").splitlines()[-1])["count"] == 0
 
 
 def fencing_number(node: Kvd) -> int:
