@@ -72,7 +72,7 @@ typedef struct {
     uint64_t max_age_ms;    /* allow reads this old, and so from shared memory; see kv_store_read */
     uint64_t cluster_id;    /* accept no other cluster; by default, the first one that has a leader */
     const char *name_space; /* KVCTL_NAMESPACE: the name of a separate set of keys */
-    const char *user;       /* KVCTL_USER: an account; needs TLS, except on loopback or a Unix socket */
+    const char *user;       /* KVCTL_USER: an account; needs TLS unless the node is local or it is +default */
     const char *password;   /* KVCTL_PASSWORD */
     bool use_tls;           /* KVCTL_TLS: encrypt TCP connections, or fail; the options below imply it */
     const char *tls_ca;     /* KVCTL_TLS_CA: a PEM file of authorities; by default, the system's */

@@ -87,6 +87,7 @@ int cluster_ask_status(struct cluster *cluster, struct connection *connection, k
 /*
  * A caller has other rights over TCP than on a Unix socket, and local addresses may be a tunnel, so
  * never move from those to the network. For other clients, a member's local address is not ours.
+ * Without TLS, a password crosses the network only to the nodes that the application has listed.
  */
 static bool is_usable(const struct cluster *cluster, const struct address *member)
 {
@@ -95,7 +96,9 @@ static bool is_usable(const struct cluster *cluster, const struct address *membe
         uses_tcp |= cluster->nodes[i].host[0] != '/';
         are_all_local &= address_is_local(&cluster->nodes[i]);
     }
-    return uses_tcp && member->host[0] != '/' && address_is_local(member) == are_all_local;
+    bool has_plain_password = cluster->security.user[0] != '\0' && cluster->security.tls.context == NULL;
+    return uses_tcp && member->host[0] != '/' && address_is_local(member) == are_all_local &&
+           (are_all_local || !has_plain_password);
 }
 
 /* Replace the members. The current node keeps its entry, because the connection points to it. */

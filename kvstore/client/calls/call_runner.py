@@ -91,6 +91,7 @@ class CallRunner:
         """
         self.clock = clock
         self._members = members or Members(addresses, settings.cluster_id)
+        self._members.has_plain_password = bool(settings.account and settings.account.is_plain)
         self.nodes = NodeSelector(addresses, self._members)
         self._settings = settings
         self._random = random

@@ -214,6 +214,24 @@ def test_client_of_a_tunnel_never_moves_to_the_network(scene: Scene) -> None:
     assert [proxy.calls for proxy in others] == [[], []]
 
 
+@scenario("handle", on=MEMORY)
+def test_plain_password_goes_only_to_listed_nodes(scene: Scene) -> None:
+    """All nodes have a name, as in containers. The listed one is a follower."""
+    first, *others = scene.proxies
+    scene.memory.accept_logins()
+    scene.memory.leader = scene.memory.nodes[2]
+    port = first.address.rpartition(":")[2]
+    for node, host in zip(scene.memory.nodes, HOSTS, strict=True):
+        node.advertised_address = f"{scene.name_for(host, domain=f'{node.number}.test')}:{port}"
+    listed = scene.memory.nodes[0].advertised_address
+    client = scene.connect(listed, user="+default", password=scene.key)
+    scene.wait_for_members(client, first)
+    for _ in range(4):
+        first.intercept("KV_PUT", lose="call")
+    client.put(scene.key, "v")
+    assert [proxy.calls for proxy in others] == [[], []]
+
+
 @scenario(on=MEMORY)
 @pytest.mark.parametrize("fault", ["hangs", "has failed", "loses the result"])
 def test_name_leads_to_its_other_addresses(scene: Scene, fault: str) -> None:
