@@ -1,4 +1,7 @@
-"""A node on loopback, in a cluster without a policy, serves only its own user."""
+"""A node on loopback, in a cluster without a policy, serves only its own user.
+
+So does a node with a password, as in a container, except that others can log in.
+"""
 
 import grp
 import pwd
@@ -9,13 +12,17 @@ import struct
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import kvstore
 from kvstore._generated import admin, kv
+from kvstore.kvd.server import listeners
+from kvstore.kvd.server.options import parse
 from kvstore.kvd.service.local_users import OPEN_WARNING
-from rpcgen_py import AuthSys, connect
+from rpcgen_py import Address, AuthSys, connect
 from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import (
     ENVIRONMENT,
@@ -47,6 +54,11 @@ BOB = 61002
 """A user whom the host's database does not know."""
 
 STEP = f"--allow-user={BOB}"
+PRIVATE = "KVD_ALLOW_USER=all"
+"""The end of the refusal of a node with a password."""
+
+LOGIN = {"user": "+default", "password": "a secret"}
+VARIABLES = {f"KVCTL_{name.upper()}": value for name, value in LOGIN.items()}
 GROUP = grp.getgrgid(pwd.getpwuid(NOBODY).pw_gid).gr_name
 
 
@@ -65,7 +77,7 @@ def rights(uid: int, server: str) -> str:
     return allowed
 
 
-def assert_is_private(node: Server) -> None:
+def assert_is_private(node: Server, step: str = f"kvd {STEP}") -> None:
     """Try each procedure, with a claim to be root, and often enough for the fast path."""
     assert rights(0, node.server) == "rw"  # this also imports what a client needs
     with stranger(BOB), connect(f"tcp://{node.server}", auth=AuthSys(0, 0)) as connection:
@@ -75,7 +87,7 @@ def assert_is_private(node: Server) -> None:
             result = getattr(client, name)(arguments(name, **fields)).result
             if name not in {"KV_STATUS", "KV_SESSION_OPEN"}:
                 assert result.code == kv.KV_DENIED, (name, result)
-                assert result.error.message.endswith(f"kvd {STEP}")
+                assert result.error.message.endswith(step)
         changes = Calls(admin.ADMIN_V1, connection).ADMIN_CHANGES(admin.admin_call(header()))
         assert changes.result.code == kv.KV_DENIED
 
@@ -105,6 +117,97 @@ def test_node_on_etcd_refuses_another_user(tmp_path: Path) -> None:
             assert_is_private(node)
         with EtcdKvd(etcd, STEP) as node:
             assert rights(BOB, node.server) == "rw"
+        with EtcdKvd(etcd, "--password=a secret") as node:
+            assert_is_private(node, PRIVATE)
+            assert_login_works(node)
+
+
+def assert_login_works(node: Server) -> None:
+    with kvstore.connect(node.server, timeout=60, **LOGIN) as store:
+        store.put("k", "root")  # this also imports what a client needs
+    with stranger(BOB), kvstore.connect(node.server, timeout=60, **LOGIN) as store:
+        store.put("k", "v")
+        assert [store.get("k").text for _ in range(3)] == ["v"] * 3
+
+
+@as_others
+def test_password_opens_leader_and_followers(tmp_path: Path) -> None:
+    with Cluster(tmp_path, "--password=a secret") as cluster:
+        for member in cluster.nodes.values():
+            assert_is_private(member, PRIVATE)
+            assert_login_works(member)
+
+
+@as_others
+def test_private_node_names_the_step_of_each_client(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    with Kvd(tmp_path, "--password=a secret", f"--http-port={port}") as node:
+        assert_login_works(node)
+        with (
+            stranger(BOB),
+            kvstore.connect(node.server, timeout=60) as store,
+            pytest.raises(kvstore.PermissionDeniedError, match="pass user= and password="),
+        ):
+            store.get("k")
+        refusal = kvctl_as(BOB, node.server, "put", "k", "v")
+        assert refusal.returncode == 4
+        assert refusal.stderr.endswith('run eval "$(docker exec CONTAINER kvd-env)"\n')
+        stale = kvctl_as(BOB, node.server, "--user=+default:an old one", "get", "k")
+        assert (stale.returncode, 'kvd-env)" again' in stale.stderr) == (4, True)
+        assert "log in as +default" in kvctl_as(BOB, node.server, "--user=a:b", "get", "k").stderr
+        assert "the cluster is private" in kvctl_as(BOB, node.server, "health").stdout
+
+        def log_in(name: str, password: str) -> Any:
+            return post(port, "auth/authenticate", encode({"name": name, "password": password}))
+
+        body = encode({"key": b"k"})
+        with stranger(BOB):
+            assert "with docker exec" in fetch(port, "/status.json")[1]
+            for path in "kv/range", "kv/put", "watch":
+                assert "etcdctl --user=+default:" in str(post(port, path, body).value)
+                assert post(port, path, body, Authorization="+default.1.0").status == 401
+            assert "kvd-env" in str(log_in("+default", "an old one").value)
+            # etcd's clients go on without a token after this error, which an open node accepts.
+            assert "authentication is not enabled" in str(log_in("root", "any").value)
+            token = log_in("+default", "a secret").value["token"]
+            assert post(port, "kv/put", body, Authorization=token).status == 200
+        assert f"from 127.0.0.1 tried to use this private cluster as user {BOB}" in node.stop()
+
+
+@as_others
+def test_private_node_is_opened_by_option_or_policy(tmp_path: Path) -> None:
+    with Kvd(tmp_path, "--password=a secret", "--allow-user=all") as node:
+        assert rights(BOB, node.server) == "rw"
+        assert_login_works(node)
+        assert "private" not in node.properties()
+        node.set_policy('[[allow]]\noperations = ["read", "status"]')
+    with Kvd(tmp_path, "--password=a secret") as node:
+        assert (rights(BOB, node.server), "private" in node.properties()) == ("r", False)
+        with kvstore.connect(node.server, timeout=60, **LOGIN) as store:
+            assert store.get("k").text == "v"
+            with pytest.raises(kvstore.PermissionDeniedError, match="unset KVCTL_USER"):
+                store.put("k", "v")
+        node.stop()
+
+
+def test_leftover_login_of_a_container_is_explained(node: tuple[Kvd, int]) -> None:
+    result = kvctl("get", "k", server=node[0].server, **VARIABLES)
+    assert (result.returncode, b"unset KVCTL_USER" in result.stderr) == (4, True)
+
+
+@pytest.mark.parametrize(("unmapped_uid", "trusts_root"), [(None, True), (65534, False)])
+def test_root_is_trusted_unless_container_is_rootless(unmapped_uid, trusts_root: bool) -> None:
+    options = parse(["--password=auto"])
+    with patch.object(listeners, "overflow_id", return_value=unmapped_uid):
+        users = listeners.local_users(options, [Address("tcp", "0.0.0.0", 9001)])
+    assert (0 in users.uids) == trusts_root
+
+
+@pytest.mark.parametrize("value", ["", "false"])
+def test_empty_or_short_password_is_a_usage_error(value: str) -> None:
+    result = run(command("kvd"), "--check", env=ENVIRONMENT | {"KVD_PASSWORD": value})
+    assert (result.returncode, "KVD_PASSWORD" in result.stderr) == (2, True), result
+    assert "KVD_ALLOW_USER=all" in result.stderr
 
 
 @as_others
@@ -237,7 +340,9 @@ def local_cluster(tmp_path: Path) -> Iterator[tuple[list[str], list[str]]]:
 def test_local_cluster_keeps_its_users_until_it_stops(local_cluster) -> None:
     start, servers = local_cluster
     stop = "cluster", "stop", start[2]
-    assert b"every local user" not in kvctl(*start, STEP).stderr
+    result = kvctl(*start, STEP, **VARIABLES)
+    assert b"every local user" not in result.stderr
+    assert b"unset KVCTL_USER KVCTL_PASSWORD\n" in result.stdout
     for words in (*stop, "2"), start:
         assert kvctl(*words).returncode == 0
     assert [rights(BOB, server) for server in servers] == ["rw"] * 3

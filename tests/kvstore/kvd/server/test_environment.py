@@ -26,6 +26,7 @@ def test_each_option_has_variable() -> None:
         variable = "KVD_" + name.upper().replace("-", "_")
         number = "600" if name in {"cache-slot-size", "socket-mode"} else "1"
         values = {"log-level": "info", "log-format": "json", "cache-group": str(os.getegid())}
+        values |= {"password": "auto"}
         value = values.get(name, number)
         with patch.dict(os.environ, {variable: value}):
             parser.parse_with_environment([])
