@@ -93,7 +93,7 @@ def _policy_problem(origin: Origin, store: LowLevelStore, options: argparse.Name
         else f"run kvctl --server={quote(options.server)} policy set {quote(options.file)}"
     )
     return (
-        f"the keys had a policy, but here anyone could read and change them; {command}"
+        f"the keys had a policy, but this cluster has none to protect them; {command}"
         if policy is PolicyStatus.ABSENT
         else f"the exported policy differs from this cluster's; to replace the cluster's, {command}"
     )
