@@ -65,7 +65,7 @@ def _retryable_subclass(error_class: type[KvError], builtin: type[OSError]) -> t
     return type(error_class.__name__, (error_class, builtin), body)
 
 
-_RETRYABLE_CLASSES: Final = {
+_RETRYABLE_CLASSES: Final[dict[type[KvError], type[KvError]]] = {
     error_class: _retryable_subclass(error_class, builtin)
     for error_class, builtin in (
         (errors.DeadlineExceededError, TimeoutError),
