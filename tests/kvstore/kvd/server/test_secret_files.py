@@ -4,6 +4,7 @@ import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -60,6 +61,23 @@ def test_private_directory_protects_a_secret(directory: Path) -> None:
     write("login", ACCOUNT, 0o644)
     directory.chmod(0o700)
     assert not parse(ETCD).warnings
+
+
+def test_read_only_root_file_system_is_no_mounted_secret(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Make the file look like one in /etc under systemd's ProtectSystem."""
+    write("login", ACCOUNT, 0o644)
+    real_stat, own = Path.stat, Path().stat()
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+    monkeypatch.setattr(
+        Path,
+        "stat",
+        lambda path, **options: own if path == Path("/") else real_stat(path, **options),
+    )
+    with pytest.raises(SystemExit):
+        parse([*ETCD, "--cache-size=0"])
+    assert "run: chmod 600 login" in capsys.readouterr().err
 
 
 @pytest.mark.needs("other users")
