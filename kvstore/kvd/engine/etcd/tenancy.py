@@ -152,5 +152,5 @@ def _roots(prefix: str) -> tuple[bytes, bytes, bytes]:
 
 
 def _is_stray(pair: pb.KeyValue) -> bool:
-    """Return whether a key was written only once, and does not show that another store exists."""
-    return pair.version == 1 and not _INTERNAL_KEY.match(pair.key)
+    """Return whether a key was written only once, and shows no application or store in use."""
+    return pair.version == 1 and not pair.lease and not _INTERNAL_KEY.match(pair.key)

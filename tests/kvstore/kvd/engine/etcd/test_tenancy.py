@@ -9,7 +9,7 @@ from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.config import EngineConfig
 from kvstore.kvd.engine.errors import NodeError
-from kvstore.kvd.engine.etcd.client import PUT, RANGE, TXN, EtcdClient
+from kvstore.kvd.engine.etcd.client import LEASE_GRANT, PUT, RANGE, TXN, EtcdClient
 from kvstore.kvd.engine.etcd.engine import EtcdEngine
 from kvstore.kvd.engine.etcd.errors import rejection
 from kvstore.kvd.engine.etcd.tenancy import MAX_STRAY_KEYS, Tenancy
@@ -19,11 +19,19 @@ from tests.kvstore.kvd.engine.etcd.fake_client import DELETE_RANGE, soon
 
 
 async def etcd_with(etcd: EtcdCluster, keys: str) -> EtcdClient:
-    """Return a client of an etcd in which only `keys` were put, which spaces separate."""
+    """Return a client of an etcd in which only `keys` were put, which spaces separate.
+
+    A key that ends in "leased" gets a lease.
+    """
     client = EtcdClient(etcd.options)
     await client.call(DELETE_RANGE, pb.DeleteRangeRequest(key=b"\0", range_end=b"\0"), soon())
     for key in keys.split():
-        await client.call(PUT, pb.PutRequest(key=key.encode()), soon())
+        request = pb.PutRequest(key=key.encode())
+        if key.endswith("leased"):
+            request.lease = (
+                await client.call(LEASE_GRANT, pb.LeaseGrantRequest(TTL=600), soon())
+            ).ID
+        await client.call(PUT, request, soon())
     return client
 
 
@@ -114,6 +122,7 @@ async def test_restricted_account_reports_what_it_cannot_do(
         ("/kv2/k /kv2/k", True),
         ("/kv~a /kv~a", True),
         ("z z", True),
+        ("/services/leased", True),
         ("/shop~~/id", True),
         (" ".join(f"/app/{n}" for n in range(MAX_STRAY_KEYS + 1)), True),
     ],
