@@ -644,6 +644,18 @@ def test_removed_object_is_noticed(
     shared.close()
 
 
+@pytest.mark.usefixtures("discard")
+def test_removal_of_dropped_table_is_reported_once(name: str) -> None:
+    def work() -> None:
+        HashTable(name)["count"] = "41"
+        object_path("hash-table", name).unlink()
+        with pytest.raises(ObjectExistsError, match="still in use"):
+            HashTable(name)
+        assert not HashTable(name)
+
+    assert os.waitpid(fork(work), 0)[1] == 0
+
+
 def test_removed_object_blocks_its_name_until_last_user_ends(name: str) -> None:
     with closing(Mutex(name)), closing(Mutex(f"{name}-2")):
         user = fork(lambda: time.sleep(60))
