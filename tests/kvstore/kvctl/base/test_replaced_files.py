@@ -14,7 +14,7 @@ from ipc_suite.storage.mapped_database import MappedDatabase
 from kvstore.errors import InvalidRequestError
 from kvstore.kvctl.commands.export import open_output
 from kvstore.kvd.local_cluster.cluster_file import CLUSTER_FILE, write_ports
-from kvstore.kvd.repair.saved_snapshot import replace_file
+from kvstore.kvd.repair.saved_snapshot import SavedState, replace_file
 from rpcgen_py.cli.main import main
 from tests.support.environment.file_access import DEFAULT_ACL, access_of, grant_read, restrict
 from tests.support.environment.other_users import stranger
@@ -26,7 +26,7 @@ EXPORT = b'{"format":"kvctl export 1"}\n'
 
 
 def save_snapshot(path: Path) -> None:
-    with replace_file(path, lambda _: ({1}, 1), print) as file:
+    with replace_file(path, lambda _: SavedState({1}, 1), print) as file:
         file.write(b"new")
 
 

@@ -25,7 +25,13 @@ from kvstore.kvd.mvcc.log_commands import replace_policy
 from kvstore.kvd.mvcc.snapshot_reader import MalformedSnapshotError
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.repair.restore import restore
-from kvstore.kvd.repair.saved_snapshot import CorruptSnapshotError, load, replace_file, save
+from kvstore.kvd.repair.saved_snapshot import (
+    CorruptSnapshotError,
+    SavedState,
+    load,
+    replace_file,
+    save,
+)
 from kvstore.kvd.storage.recovery import read_log, stored_identity
 from kvstore.kvd.storage.segment_format import LogOwner
 from kvstore.kvd.storage.snapshots import SnapshotStore
@@ -455,7 +461,10 @@ def test_future_revision_is_rejected(tmp_path: Path) -> None:
 
 def test_interrupted_replace_keeps_old_file(tmp_path: Path) -> None:
     (path := tmp_path / "file").write_text("old")
-    with suppress(KeyboardInterrupt), replace_file(path, lambda _: ({1}, 1), print) as file:
+    with (
+        suppress(KeyboardInterrupt),
+        replace_file(path, lambda _: SavedState({1}, 1), print) as file,
+    ):
         file.write(b"new")
         raise KeyboardInterrupt
     assert path.read_text() == "old"
@@ -465,7 +474,7 @@ def test_interrupted_replace_keeps_old_file(tmp_path: Path) -> None:
 def test_replace_file_follows_symlink(tmp_path: Path) -> None:
     (target := tmp_path / "target").write_text("old")
     (link := tmp_path / "link").symlink_to(target)
-    with replace_file(link, lambda _: ({1}, 1), print) as file:
+    with replace_file(link, lambda _: SavedState({1}, 1), print) as file:
         file.write(b"new")
     assert link.is_symlink()
     assert target.read_text() == "new"
@@ -524,7 +533,7 @@ def test_replace_file_writes_to_pipe(tmp_path: Path) -> None:
     os.mkfifo(path := tmp_path / "pipe")
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
-        with replace_file(path, lambda _: ({1}, 1), print) as file:
+        with replace_file(path, lambda _: SavedState({1}, 1), print) as file:
             file.write(b"new")
         assert os.read(reader, 10) == b"new"
     finally:

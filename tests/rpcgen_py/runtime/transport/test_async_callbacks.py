@@ -1,14 +1,14 @@
 """Callbacks that return a coroutine, which must be awaited or refused, but never dropped."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
 import pytest
 
 from rpcgen_py import Hook, Server, connect, serve, serve_async
-from rpcgen_py.errors import RemoteSystemError
+from rpcgen_py.errors import NotSentError, RemoteSystemError
 from rpcgen_py.testing import connect_to
 from sunrpc_calc._generated.calc import (
     CALC_V1AsyncServer,
@@ -83,7 +83,9 @@ def test_hook_cannot_return_coroutine(method: str, caplog: pytest.LogCaptureFixt
         with pytest.raises(TypeError, match="without async methods"):
             create(hooks=[hook])
     hook = type("Audit", (Hook,), {method: lambda *_: clean_up()})()
-    with connect_to(Service()).with_hooks([hook]) as connection, suppress(RemoteSystemError):
+    failures = {"before": NotSentError, "error": RemoteSystemError}
+    outcome = pytest.raises(failures[method]) if method in failures else nullcontext()
+    with connect_to(Service()).with_hooks([hook]) as connection, outcome:
         CALC_V1Client(connection).ADD(operands(0, 0))
     assert f"{method}: {REFUSAL}" in caplog.text
 

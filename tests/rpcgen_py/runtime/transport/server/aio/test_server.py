@@ -207,10 +207,13 @@ FAILURES: dict[str, Callable[[BaseException], Any]] = {
 
 
 class ExitingHook(Hook):
-    """A hook that calls `sys.exit`: in `before` and `after` for ECHO, and in `error` for FAIL."""
+    """A hook that calls `sys.exit`: in `before` or `after` for ECHO, and in `error` for FAIL."""
+
+    exits_before = False
 
     def before(self, call: CallDetails) -> None:
-        self._run("before", call)
+        if self.exits_before:
+            self._run("before", call)
 
     def after(self, call: CallDetails, result: object) -> None:
         self._run("after", call)
@@ -246,7 +249,8 @@ def test_server_survives_exits_in_user_code(
             return FAILURES[failure](errors[int(arg)])
 
     async def main() -> None:
-        async with AsyncServer(hooks=[ExitingHook()], policy=exiting_policy) as server:
+        hook = ExitingHook()
+        async with AsyncServer(hooks=[hook], policy=exiting_policy) as server:
             server.add(ExitingService())
             address = await server.listen(TCP)
             for number, error in enumerate(errors):
@@ -261,6 +265,10 @@ def test_server_survives_exits_in_user_code(
                     ]
                     assert info is not None
                     assert info[0] is type(error)
+                    hook.exits_before = True
+                    with pytest.raises(RemoteSystemError):
+                        await client.call(ECHO, ECHO.pack_args(b"x"))
+                    hook.exits_before = False
                     assert await client.call(ECHO, ECHO.pack_args(b"x")) == b"x"
                     with pytest.raises(RemoteSystemError):
                         await client.call(FAIL, FAIL.pack_args(b""))
