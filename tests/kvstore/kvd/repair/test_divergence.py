@@ -91,7 +91,7 @@ def test_lost_policy_is_recovered(tmp_path: Path, kvd: Kvd) -> None:
     policy, file = '[[allow]]\noperations = ["read"]\n', str(tmp_path / "lost.jsonl")
     _, output = export(tmp_path, [], [replace_policy(policy, 0), put(b"k", b"secret")], [])
     assert f"kvctl policy set {file}" in output
-    assert b"anyone could read" in kvctl("import", file, server=kvd.server).stderr
+    assert b"has none to protect them" in kvctl("import", file, server=kvd.server).stderr
     kvd.ctl("policy", "set", file)
     kvd.ctl(f"--cluster-key-file={KEY_FILE}", "import", file)
     assert (kvd.ctl("policy", "show"), kvd.ctl("get", "k")) == (policy.encode(), b"secret\n")
