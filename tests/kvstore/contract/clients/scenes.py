@@ -24,7 +24,7 @@ from tests.kvstore.cluster import within
 from tests.kvstore.contract.clients import adapters, names
 from tests.kvstore.contract.clients.adapters import PATIENCE, Client, ClientError, Options
 from tests.kvstore.contract.clients.engines import RealEngine, ticking
-from tests.kvstore.contract.clients.proxy import Call, Proxy
+from tests.kvstore.contract.clients.proxy import Call, Loss, Proxy
 from tests.support.environment.host_names import HOSTS
 from tests.support.environment.ports import free_ports
 
@@ -185,6 +185,34 @@ class Scene(ExitStack):
         """Return the calls of a procedure that have reached any proxy, oldest first."""
         calls = [call for proxy in self.proxies for call in proxy.received(procedure)]
         return sorted(calls, key=lambda call: call.arrival_time)
+
+    def intercept(
+        self,
+        procedure: str | Callable[[Call], bool],
+        action: Callable[[], object] = lambda: None,
+        *,
+        lose: Loss = "nothing",
+    ) -> threading.Event:
+        """Do as `Proxy.intercept` does, at whichever node gets the call.
+
+        On a busy machine, a client may leave the first node before it makes that call.
+        """
+        matches = procedure if callable(procedure) else lambda call: call.name == procedure
+        done = threading.Event()
+
+        def act() -> None:
+            action()
+            done.set()
+
+        for proxy in self.proxies:
+            proxy.intercept(lambda call: matches(call) and not done.is_set(), act, lose=lose)
+        return done
+
+    def evict_sessions_after(self, procedure: str) -> None:
+        """Execute the next call of a procedure, then evict the sessions and lose the reply."""
+        for proxy in self.proxies:  # a follower could refuse the call instead of executing it
+            proxy.lead_to(self.nodes[0])
+        self.intercept(procedure, self.evict_sessions, lose="reply")
 
     def stop_all(self) -> None:
         for proxy in reversed(self.proxies):  # or a client could flee from the first to the second

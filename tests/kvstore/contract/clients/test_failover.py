@@ -2,7 +2,6 @@
 
 import select
 import socket
-import threading
 import time
 from contextlib import suppress
 from itertools import pairwise
@@ -308,19 +307,8 @@ def test_watch_notices_a_hung_node_during_its_first_wait(scene: Scene) -> None:
 @scenario("watch")
 def test_watch_keeps_its_position_if_cut_off_during_its_first_wait(scene: Scene) -> None:
     poll = scene.connect(timeout=0.5).watch(scene.key)
-    cuts: list[threading.Event] = []
-
-    def is_cut_off() -> bool:
-        return any(cut.is_set() for cut in cuts)
-
-    # On a busy machine, the client may move to another node, and a poll may end before it waits.
-    cuts += [
-        proxy.intercept(
-            lambda call: is_long_poll(call) and not is_cut_off(), scene.stop_all, lose="call"
-        )
-        for proxy in scene.proxies
-    ]
-    while not is_cut_off():
+    is_cut_off = scene.intercept(is_long_poll, scene.stop_all, lose="call")
+    while not is_cut_off.is_set():  # on a busy machine, a poll may end before it gets to wait
         with suppress(ClientError):
             assert poll(0.2) == []
     revision = scene.witness.put(scene.key, "v").revision

@@ -125,7 +125,7 @@ def test_watch_resumes_in_the_middle_of_a_transaction(scene: Scene) -> None:
     transactions.append([Entry(scene.key, None, scene.witness.delete(scene.key).revision)])
     for proxy in scene.proxies:
         proxy.page_size = 3
-    has_failed = scene.proxies[0].intercept(
+    has_failed = scene.intercept(
         lambda call: call.name == "KV_WATCH" and call.arguments.position.offset > 0, lose="reply"
     )
     poll = scene.connect().watch(scene.key, after=start)
@@ -175,8 +175,8 @@ def test_puts_with_a_ttl_leave_one_lease(scene: Scene) -> None:
 @scenario("ttl", on=MEMORY)
 def test_lease_stays_if_its_put_may_have_happened(scene: Scene) -> None:
     """Revoking the lease would delete the key."""
+    scene.evict_sessions_after("KV_PUT")
     client = scene.connect()
-    scene.proxies[0].intercept("KV_PUT", scene.evict_sessions, lose="reply")
     with fails(errors.SessionExpiredError, may_have_happened=True):
         client.put(scene.key, "v", ttl=600)
     assert value_of_key(scene) == "v"

@@ -94,7 +94,7 @@ def test_evicted_session_is_replaced(scene: Scene) -> None:
     """The node cannot know that this was the first attempt, so it calls the result unknown."""
     client = scene.connect()
     client.put(scene.key, "before")
-    scene.proxies[0].intercept("KV_PUT", scene.evict_sessions)
+    scene.intercept("KV_PUT", scene.evict_sessions)
     client.put(scene.key, "after")
     *_, rejected, repeated = scene.received("KV_PUT")
     assert rejected.header.session != repeated.header.session
@@ -103,8 +103,8 @@ def test_evicted_session_is_replaced(scene: Scene) -> None:
 
 @scenario(on=MEMORY)
 def test_doubtful_write_is_not_repeated_in_a_new_session(scene: Scene) -> None:
+    scene.evict_sessions_after("KV_PUT")
     client = scene.connect()
-    scene.proxies[0].intercept("KV_PUT", scene.evict_sessions, lose="reply")
     with fails(errors.SessionExpiredError, may_have_happened=True):
         client.put(scene.key, "once")
     assert scene.count_writes() == 1
@@ -253,7 +253,7 @@ def test_retried_delete_spares_a_newer_value(scene: Scene, fault: str) -> None:
 @scenario("delete", on=MEMORY)
 def test_doubtful_delete_is_not_repeated_in_a_new_session(scene: Scene) -> None:
     scene.witness.put(scene.key, "v")
-    scene.proxies[0].intercept("KV_DELETE", scene.evict_sessions, lose="reply")
+    scene.evict_sessions_after("KV_DELETE")
     with fails(errors.SessionExpiredError, may_have_happened=True):
         scene.connect().delete(scene.key)
     assert (scene.count_writes(), len(numbers(scene.received("KV_DELETE")))) == (0, 1)
