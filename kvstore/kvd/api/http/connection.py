@@ -158,6 +158,8 @@ class HttpConnection(Receiver):
         if has_more or (requests.jobs and self._may_run_jobs()):
             self.wake()
         if transport.is_closing():
+            if not (requests.job_count or self in self._connections):
+                self._release()
             return
         if self._is_reading_paused and len(self._input) < _RECEIVE_SIZE:
             self._is_reading_paused = False
@@ -262,6 +264,13 @@ class HttpConnection(Receiver):
         self._has_output_ended = True
         self._input.clear()
         self.wake()  # jobs that were paused by congestion can now finish
+
+    def _release(self) -> None:
+        """Break the reference cycles of a lost connection, once its last job has ended."""
+        self._is_queued = True  # so that it gets no further turn
+        del self._requests.wake
+        if self._framing is not None:
+            del self._requests.framing
 
     def drop(self) -> None:
         """Abort the connection and discard its unsent output."""

@@ -160,13 +160,15 @@ class ConnectionQuota:
         self._is_closed = True
         self._set_congested(is_congested=False)
         self._group.pop(self, None)
+        self._drop = lambda: None  # the connection refers to this object
 
     def evict(self, limit: LimitName) -> None:
         """Close the connection, because the server has reached a limit."""
         log.info("%s is evicted at the limit of %s", self._peer, limit)
         self.server.on_limit(limit)
+        drop = self._drop
         self.close()
-        self._drop()
+        drop()
 
     def update_sizes(self, input_size: int, unsent_size: int, *, is_congested: bool) -> None:
         """Charge the connection for its unparsed input, open requests and unsent responses.

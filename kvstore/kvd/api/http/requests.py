@@ -104,6 +104,8 @@ class OpenRequests:
         self.by_id: dict[int, HttpRequest] = {}
         self.jobs: deque[Job] = deque()
         """The jobs that are ready to run."""
+        self.job_count = 0
+        """The number of jobs that have not ended, which may outlive their requests."""
         self.is_writing_paused = False
         self.was_used = False
         """True if a request or ping has arrived since the last check for idleness."""
@@ -408,11 +410,13 @@ class HttpRequest:
     ) -> Job:
         job = Job(coroutine, self._requests.schedule, on_done)
         self._jobs.add(job)
+        self._requests.job_count += 1
         self._requests.quota.server.job_count += 1
         return job
 
     def _end_job(self, job: Job) -> None:
         self._jobs.remove(job)
+        self._requests.job_count -= 1
         self._requests.quota.server.job_count -= 1
 
     def _end_handler(self, job: Job, outcome: HttpResponse | BaseException) -> None:
