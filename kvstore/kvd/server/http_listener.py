@@ -73,6 +73,7 @@ class HttpListener:
             missing = f"{error.name} is missing; {install_advice('kv')}"
             raise ListenError(f"--http-port: {missing}") from None
         from kvstore.kvd.api.etcd_compat.startup import StartupGate
+        from kvstore.kvd.api.monitoring.prometheus import serve_metrics
         from kvstore.kvd.api.monitoring.routes import HttpPages
         from kvstore.kvd.api.monitoring.status_page.pages import StatusPages
 
@@ -84,7 +85,8 @@ class HttpListener:
         if tls is not None:
             self.tls_contexts = await asyncio.to_thread(_create_tls_contexts, tls)
         self._pages = pages = StatusPages(self._health)
-        resources = {"/": pages.page, "/status.json": pages.data, "/metrics": self._serve_metrics}
+        resources: dict[str, Handler] = {"/": pages.page, "/status.json": pages.data}
+        resources["/metrics"] = lambda request: serve_metrics(request, self._metrics)
         # If the node stores its data in an etcd cluster, clients use the API of that cluster.
         has_api = self._options.etcd is None
         api_pages = {"/version": json_api.versions, "/health": self._serve_health}
@@ -152,11 +154,6 @@ class HttpListener:
         if (self._scheme, address.host, http_address.host) == ("http", "localhost", "0.0.0.0"):  # noqa: S104
             return f"127.0.0.1:{address.port}"
         return format_address(address)
-
-    async def _serve_metrics(self, _: HttpRequest) -> HttpResponse:
-        if self._metrics is None:
-            return HttpResponse("text/plain; version=0.0.4; charset=utf-8", b"")
-        return HttpResponse(self._metrics.content_type, await self._metrics.text())
 
     async def _serve_health(self, request: HttpRequest) -> HttpResponse:
         health, is_serializable = self._health, "serializable=true" in request.query.split("&")

@@ -1,4 +1,4 @@
-"""The node's metrics, in the text format of Prometheus.
+"""The node's metrics, in the formats of Prometheus.
 
 Each scrape reads the current values from the node and its service.
 """
@@ -15,9 +15,11 @@ from prometheus_client.core import (
     HistogramMetricFamily,
     Metric,
 )
-from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from kvstore.kvd.api.http.messages import HttpResponse
+from kvstore.kvd.api.http.requests import HttpRequest
 from kvstore.kvd.engine.histogram import BOUNDS, Histogram
 from kvstore.kvd.engine.interface import StatusSource
 from kvstore.kvd.engine.memory import available_memory
@@ -33,20 +35,14 @@ _UPPER_BOUNDS: Final = (*map(str, BOUNDS), "+Inf")
 class NodeMetrics(Collector):
     """A collector for the metrics of a node and its service."""
 
-    content_type: Final = CONTENT_TYPE_LATEST
-
     def __init__(self, engine: StatusSource, service: KvService) -> None:
         """Collect metrics from `engine` and `service`. Call the methods only in the event loop."""
         self._engine = engine
         self._service = service
-        self._registry = CollectorRegistry(auto_describe=False)  # so `register` collects nothing
-        self._registry.register(self)
-        ProcessCollector(registry=self._registry)
-        PlatformCollector(registry=self._registry)
-
-    async def text(self) -> bytes:
-        """Return all metrics in the text format."""
-        return generate_latest(self._registry)
+        self.registry = CollectorRegistry(auto_describe=False)  # so `register` collects nothing
+        self.registry.register(self)
+        ProcessCollector(registry=self.registry)
+        PlatformCollector(registry=self.registry)
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric with its current value."""
@@ -138,6 +134,12 @@ class NodeMetrics(Collector):
             ("reserve", "Free memory below which new data is rejected.", memory.reserve),
         ):
             yield GaugeMetricFamily(f"kvd_memory_{name}_bytes", description, value=value)
+
+
+async def serve_metrics(request: HttpRequest, metrics: NodeMetrics | None) -> HttpResponse:
+    """Return `metrics` in a format that the request accepts. A starting node has none."""
+    encode, content_type = choose_encoder(request.headers.get("accept", ""))
+    return HttpResponse(content_type, encode(metrics.registry if metrics else CollectorRegistry()))
 
 
 def _buckets(times: Histogram) -> list[tuple[str, float]]:

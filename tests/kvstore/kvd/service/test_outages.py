@@ -1,6 +1,7 @@
 """The replies and metrics of a node that is starting, or has left its cluster."""
 
 import pytest
+from prometheus_client import generate_latest
 
 from kvstore._generated import admin, kv
 from kvstore.kvd.api.monitoring.prometheus import NodeMetrics
@@ -56,6 +57,6 @@ async def test_removed_node_reports_no_leader() -> None:
     assert not service.is_leaderless
     service.leave(outage_of(node))
     assert service.is_leaderless  # which ends the streams that need a leader
-    text = await NodeMetrics(node, service).text()
+    text = generate_latest(NodeMetrics(node, service).registry)
     assert b"kvd_has_leader 0.0" in text
     assert b"kvd_keys" not in text

@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from prometheus_client import generate_latest
 
 from kvstore._generated import admin
 from kvstore.kvd.api.monitoring.prometheus import NodeMetrics
@@ -139,7 +140,7 @@ async def test_policy_hides_keys_from_viewers(service: KvService) -> None:
 
 async def test_metrics_contain_no_callers_or_keys(service: KvService) -> None:
     make_change(service, web_client(1), put=put_op(b"shop/1"))
-    text = await NodeMetrics(FakeNode(), service).text()
+    text = generate_latest(NodeMetrics(FakeNode(), service).registry)
     assert b"kvd_requests_total" in text
     assert b"shop" not in text
     assert b"192.0.2.7" not in text

@@ -2,13 +2,13 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
+from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvstore.kvd.api.http.messages import HttpResponse
-from kvstore.kvd.api.http.requests import HttpRequest
-from kvstore.kvd.api.monitoring.prometheus import NodeMetrics
+from kvstore.kvd.api.monitoring.prometheus import NodeMetrics, serve_metrics
 from kvstore.kvd.api.monitoring.routes import HttpPages
 from kvstore.kvd.service.health import ProcessHealth
 from kvstore.kvd.service.kv_service import KvService
@@ -20,11 +20,9 @@ pytestmark = pytest.mark.core
 
 
 @asynccontextmanager
-async def endpoint(health: ProcessHealth, text: bytes = b"") -> AsyncIterator[int]:
-    async def metrics(_: HttpRequest) -> HttpResponse:
-        return HttpResponse("text/plain", text)
-
-    async with serving(HttpPages(health, {"/metrics": metrics}).handle) as port:
+async def endpoint(health: ProcessHealth, metrics: NodeMetrics | None = None) -> AsyncIterator[int]:
+    pages = HttpPages(health, {"/metrics": partial(serve_metrics, metrics=metrics)})
+    async with serving(pages.handle) as port:
         yield port
 
 
@@ -67,7 +65,7 @@ async def test_metrics_have_the_prometheus_format() -> None:
     service = KvService(node)
     await call_service(service, "KV_GET")
     await call_service(service, "KV_GET", head=header(cluster_id=1))
-    async with endpoint(ProcessHealth(), await NodeMetrics(node, service).text()) as port:
+    async with endpoint(ProcessHealth(), NodeMetrics(node, service)) as port:
         status, text = await get(port, "/metrics")
     assert status == 200
     samples = {
@@ -88,3 +86,24 @@ async def test_metrics_have_the_prometheus_format() -> None:
     assert samples["kvd_member_reachable", ("node", "3")] == 0
     assert samples["kvd_alarm", ("kind", "1"), ("node", "2")] == 1
     assert samples["process_open_fds",] > 0
+
+
+@pytest.mark.parametrize("is_starting", [False, True])
+async def test_metrics_honour_accept(*, is_starting: bool) -> None:
+    node = FakeNode()
+    service = KvService(node)
+    await call_service(service, "KV_GET")
+    classic, modern = "text/plain; version=0.0.4", "application/openmetrics-text; version=1.0.0"
+    metrics = None if is_starting else NodeMetrics(node, service)
+    async with endpoint(ProcessHealth(), metrics) as port:
+        for accept, content_type, parse in (
+            ("*/*", classic, text_string_to_metric_families),
+            (f"{classic};q=0.5,*/*;q=0.1", classic, text_string_to_metric_families),
+            (f"{modern},{classic};q=0.5", modern, openmetrics.text_string_to_metric_families),
+        ):
+            head = "GET /metrics HTTP/1.1", f"Accept: {accept}", "Connection: close"
+            response = await exchange(port, *head)
+            assert f"Content-Type: {content_type};" in response.head
+            families = parse(response.body.decode())
+            names = {sample.name for family in families for sample in family.samples}
+            assert ("kvd_requests_total" in names) is not is_starting

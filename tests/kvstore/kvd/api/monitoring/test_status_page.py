@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
+from prometheus_client import generate_latest
 
 from kvstore._generated import kv
 from kvstore.hotcache.layout import cache_key_prefix
@@ -368,7 +369,7 @@ async def test_lag_is_unknown_until_member_acknowledges(monkeypatch: pytest.Monk
     async with serving(node) as port:
         status_data = await data(port)
     assert [member["lag_entries"] for member in status_data["members"]] == [0, 7, None]
-    metrics = (await NodeMetrics(node, KvService(node)).text()).decode()
+    metrics = generate_latest(NodeMetrics(node, KvService(node)).registry).decode()
     lags = re.findall(r'kvd_member_behind_entries\{node="(\d)"\} (\d+)', metrics)
     assert lags == [("1", "0"), ("2", "7")]
 
