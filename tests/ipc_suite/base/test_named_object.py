@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from copy import copy
 from functools import partial
 from importlib.util import find_spec
@@ -125,6 +125,27 @@ def test_list_shows_users_in_other_containers(name: str) -> None:
     output = subprocess.check_output(in_container, text=True)
     assert f"{KIND} {name} {HEADER_SIZE + 16} another user or container" in " ".join(output.split())
     shared.close()
+
+
+@pytest.mark.slow
+@pytest.mark.needs("namespaces")
+def test_users_are_found_by_file_not_by_path(name: str, tmp_path: Path) -> None:
+    """One container has its own object at the same path, and one has this object at another."""
+    moved = tmp_path / object_path(KIND, name).name
+    wait = "echo ready && read line"
+    scripts = (
+        f"mount -t tmpfs tmpfs {DIRECTORY} && exec 3>{object_path(KIND, name)} && {wait}",
+        f"mount --bind {DIRECTORY} {tmp_path} && exec 3<{moved} && {wait}",
+    )
+    with closing(share(name)), ExitStack() as stack:
+        pids = []
+        for script in scripts:
+            words = ["unshare", "--mount", "sh", "-c", script]
+            process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            assert stack.enter_context(process).stdout.readline() == b"ready\n"
+            pids.append(process.pid)
+        (info,) = (info for info in list_objects() if info.name == name)
+    assert set(info.users) == {os.getpid(), pids[1]}
 
 
 def new_system_v_queue(key: int) -> Any:
