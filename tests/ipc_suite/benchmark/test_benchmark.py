@@ -119,6 +119,16 @@ def test_charts_agree_with_recommendations() -> None:
         assert rows == [verdict, ("lossy", "failed"), ("small", "n/a")]
 
 
+def test_chart_gives_the_reason_for_each_gap() -> None:
+    results = [
+        BenchmarkResult("lossy", False, 0, ["<b>1 lost"]),
+        BenchmarkResult("small", True, 1, [], {64: None}),
+        BenchmarkResult("absent", False, 2, left_out="needs grpcio"),
+    ]
+    reasons = re.findall(r"</span><span>(.*?)</span>", html_page(results, [64]))
+    assert reasons == ["&lt;b&gt;1 lost", "message too large", "left out: needs grpcio"] * 2
+
+
 def test_damage_loss_and_duplicates_are_reported() -> None:
     handler = RequestHandler(started=get_context("fork").Event())
     damaged = bytearray(checked_message(1, b"payload"))
