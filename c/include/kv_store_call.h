@@ -14,6 +14,7 @@
  *
  * The reply is one block, in which a NUL follows each key and value. It also carries the details of an
  * error that a node has decided, such as KV_COMPACTED, and is NULL after other errors. So always free it.
+ * If you need only the code, pass NULL for `reply`.
  *
  * A watch without a position returns at once, to give you one. Otherwise it waits for at most 10 seconds,
  * and less after a signal or kv_store_interrupt. The etcd engine executes a retried lease grant or

@@ -177,6 +177,11 @@ CALL_WITH(lease_ttl, .lease = LEASE, .keys = true)
 CALL_WITH(lease_list, .after = 0)
 CALL_WITH(session_open, .header.hops = 0)
 
+static int put_without_reply(kv_store *store)
+{
+    return kv_store_call_put(store, &(kv_put_args) {.put = {.key = BYTES("k")}}, NULL);
+}
+
 static int grant_lease(kv_store *store)
 {
     int code = call_lease_grant(store);
@@ -217,6 +222,7 @@ const struct operation OPERATIONS[] = {
     READ(call_status, NULL),
     READ(call_get, put_key),
     CHANGE(call_put, put_key),
+    CHANGE(put_without_reply, NULL),
     CHANGE(call_delete, put_key),
     READ(call_range, put_keys),
     CHANGE(call_txn, put_key),

@@ -241,7 +241,7 @@ static int misuse(void)
     REJECTS(kv_store_call(store, 0, &(kv_status_args) {0}, &reply));
     REJECTS(kv_store_call(store, 1000, &(kv_status_args) {0}, &reply));
     REJECTS(kv_store_call(store, KV_STATUS, NULL, &reply));
-    REJECTS(kv_store_call_status(store, &(kv_status_args) {0}, NULL));
+    REJECTS(kv_store_call_status(store, NULL, NULL));
     REJECTS(kv_store_call(store, KV_STATUS, &(kv_status_args) {.header.cluster_id = 1}, &reply));
     REJECTS(kv_store_call(store, KV_STATUS, &((kv_status_args) {.header.name_space = {1, "x"}}), &reply));
     kv_store_require_revision(store, 0);
