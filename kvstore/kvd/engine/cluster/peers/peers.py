@@ -71,6 +71,8 @@ class Peers:
         self._last_message: dict[int, int] = {}
         self._last_found: dict[int, int] = {}
         """The time of each member's last hello or gossip, whichever of the two nodes called."""
+        self._one_way_since: dict[int, int] = {}
+        """For each member that is connected in only one direction, the time when that began."""
         self._claim_message = ""
         self._claimed_at = 0
         self._unreachable: set[int] = set()
@@ -128,6 +130,7 @@ class Peers:
             self._run_in_background(self._members.pop(node_id).close())
             self._last_message.pop(node_id, None)
             self._last_found.pop(node_id, None)
+            self._one_way_since.pop(node_id, None)
             self._connection_log.forget(node_id)
 
     async def stop(self) -> None:
@@ -177,7 +180,10 @@ class Peers:
         for node_id, member in self._members.items():
             member.send_keepalive()
             problem = member.problem
+            since = self._one_way_since.pop(node_id, self._clock())
             if self.is_partitioned(node_id):
+                if not member.raft_channel.is_rejected:
+                    self._one_way_since[node_id] = since
                 problem = f"cannot be reached ({self.problem(node_id)})"
             self._connection_log.update(node_id, problem, self._clock())
         self._timer = asyncio.get_running_loop().call_later(self._keepalive, self._send_keepalives)
@@ -315,6 +321,9 @@ class Peers:
         channel = member.raft_channel
         if channel.is_rejected or not self.is_partitioned(node_id):
             return channel.problem
+        now = self._clock()
+        if now - self._one_way_since.get(node_id, now) < _RUNNING_NS:
+            return "still connecting"  # after a start, one direction works before the other
         if channel.connection is None:
             return f"{channel.problem}; check its --advertise, and the network path to it"
         return (

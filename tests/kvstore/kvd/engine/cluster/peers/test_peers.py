@@ -73,6 +73,14 @@ async def test_member_that_cannot_be_answered_is_not_active(members: MemberPair)
     await wait_until(lambda: second.connections.last_active(1) > disconnected_at)
 
 
+async def test_advertise_is_not_blamed_while_members_connect() -> None:
+    async with listening_nodes(1, 2) as (first, second):
+        second.join(CLUSTER, first.rules.local_info, second.rules.local_info)
+        with patch("time.monotonic_ns", return_value=time.monotonic_ns()):
+            second.connections.on_hello(first.rules.hello())
+            assert second.connections.problem(1) == "still connecting"
+
+
 async def test_stopped_member_does_not_count_as_running(members: MemberPair) -> None:
     first, second = members
     await second.close()
