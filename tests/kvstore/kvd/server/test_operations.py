@@ -307,6 +307,66 @@ return [$("writes-now").innerText, ...lengths];
 """
 
 
+SHOW_MEMBER = """
+const data = replies.at(-1);
+const member = {node_id: 7, address: "", lag_entries: 0, lag_seconds: 0, ...arguments[0]};
+const problems = [{severity: "warning", message: ""}];
+show({...data, members: [member], problems});
+const text = $("problems").innerText + $("members").innerText;
+show(data);
+return text;
+"""
+
+POINTS_AFTER_REPLY = """
+const data = replies.at(-1);
+history.unshift({...history[0], writes: 12345});
+show({...data, history: [], ...arguments[0]});
+const isKept = history.some((point) => point.writes === 12345);
+show(data);
+return isKept;
+"""
+
+BROKEN_WORDS = """
+const data = replies.at(-1), address = "192.168.100.200:19001";
+const row = {caller: address, prefix: "configuration", namespace: ""};
+const rows = [{...row, changes_per_second: 1, bytes_per_second: 1}];
+showMembers({...data, members: data.members.map((member) => ({...member, address}))});
+showChanges({callers: rows, keys: rows});
+const texts = document.createTreeWalker($("main"), NodeFilter.SHOW_TEXT), broken = [];
+while (texts.nextNode()) {
+  for (const word of texts.currentNode.data.matchAll(/[\\w.:]+/g)) {
+    const range = new Range();
+    range.setStart(texts.currentNode, word.index);
+    range.setEnd(texts.currentNode, word.index + word[0].length);
+    if (range.getClientRects().length > 1) broken.push(word[0]);
+  }
+}
+return broken;
+"""
+
+
+def check_labels_of_dead_member(browser: Chrome) -> None:
+    def labels(role: str, *, reachable: bool) -> set[str]:
+        text = browser.execute_script(SHOW_MEMBER, {"role": role, "reachable": reachable})
+        return {label for label in (role, "up to date", "still works") if label in text}
+
+    assert labels("leader", reachable=True) == {"leader", "up to date", "still works"}
+    assert labels("follower", reachable=False) == {"still works"}
+    assert labels("leader", reachable=False) == set()
+
+
+def check_graphs_belong_to_one_node(browser: Chrome) -> None:
+    assert browser.execute_script(POINTS_AFTER_REPLY, {})
+    for other in {"cluster_id": "other"}, {"node_id": 99}:
+        assert not browser.execute_script(POINTS_AFTER_REPLY, other)
+
+
+def check_sizes(browser: Chrome) -> None:
+    assert "including old revisions" in browser.find_element("id", "cluster-numbers").text
+    sizes = browser.execute_script("return [0, 0.3, 5, 12.4, 1536].map(bytes)")
+    assert sizes == ["0 B", "0.3 B", "5 B", "12 B", "1.5 KiB"]
+
+
 def check_page_opens_with_history(browser: Chrome) -> None:
     assert browser.execute_script(OPEN_WITH_HISTORY) == ["42", 60, 60, 60]
 
@@ -347,13 +407,24 @@ def check_plurals(browser: Chrome) -> None:
     assert {"watches", "entries"} <= set(browser.execute_script(SHOW_COUNT, 2).split())
 
 
-def check_cards_fill_their_rows(browser: Chrome) -> None:
-    for width in 1280, 800, 360:
+def check_layout(browser: Chrome) -> None:
+    for width in 1280, 800, 320, 360:
         screen = {"width": width, "height": 740, "deviceScaleFactor": 1, "mobile": True}
         browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
         for rate in 0, 1:
             gaps = browser.execute_script(GAPS_AFTER_ROWS, {"hidden_per_second": rate})
             assert set(gaps) == {0}, (width, rate)
+        assert browser.execute_script(BROKEN_WORDS) == [], width
+
+
+def check_made_up_replies(browser: Chrome) -> None:
+    check_plurals(browser)
+    check_page_opens_with_history(browser)
+    check_rate_of_slow_reader(browser)
+    check_layout(browser)
+    check_labels_of_dead_member(browser)
+    check_graphs_belong_to_one_node(browser)
+    check_sizes(browser)
 
 
 @pytest.mark.slow
@@ -383,10 +454,7 @@ def test_status_page_during_leader_failure(tmp_path: Path) -> None:
         assert browser.execute_script(SWITCH_TABS) <= 1  # at most one request in flight
         is_too_wide = "return document.documentElement.scrollWidth > innerWidth"
         assert not browser.execute_script(is_too_wide), "the page is too wide for the window"
-        check_plurals(browser)
-        check_page_opens_with_history(browser)
-        check_rate_of_slow_reader(browser)
-        check_cards_fill_their_rows(browser)
+        check_made_up_replies(browser)
 
         check_reachable_leaders(browser)
         proxy = pages[follower].replace("localhost", "proxy.localhost")
@@ -406,6 +474,8 @@ def test_status_page_during_leader_failure(tmp_path: Path) -> None:
         cluster.nodes[first].kill()
         assert within(60, lambda: shows("problems", "This node has not replied since"))
         assert shows("connection", "not connected since")
+        assert not shows("role", "leader")
+        assert not any(shows("members", label) for label in ("leader", "up to date", "reachable"))
         second = cluster.wait_for_successor(first)
         first_tab = browser.current_window_handle
         browser.switch_to.new_window("tab")
@@ -415,6 +485,7 @@ def test_status_page_during_leader_failure(tmp_path: Path) -> None:
             60, lambda: shows("problems", f"Node {first} ({dead_server}) cannot be reached")
         )
         assert within(60, lambda: shows("members", "✕ unreachable", "unknown"))
+        assert within(60, lambda: shows("problems", f"still works, and node {second} leads"))
         assert shows("role", "leader")
         cluster.start(first)
         assert within(60, lambda: shows("problems", "all 3 members can be reached"))

@@ -356,11 +356,15 @@ def problems(
     """Yield the problems of a node and its cluster, the most severe first."""
     has_voters = any(member.voter for member in members)  # false with etcd
     if engine.leader is None:
-        message = "There is no leader, so the cluster rejects writes."
+        message = "There is no leader, so writes fail, and so do all reads but serializable ones."
         if not has_voters:
             message = "etcd has no quorum, or does not reply: writes and most reads fail."
         elif spare_voters(members) < 0 and not any(member.is_partitioned for member in members):
-            message += " Check that the unreachable members are running: it takes a majority."
+            message += (
+                " Check that the unreachable members are running: it takes a majority. If they "
+                "have stopped, run kvd on their hosts again, with the same options. For a local "
+                "cluster, run: kvctl cluster start"
+            )
         yield Problem("error", "no_leader", node_id=None, message=message)
     for alarm in engine.alarms:
         kind = ALARMS.get(alarm.kind, f"alarm {alarm.kind}").replace(" ", "_")
@@ -398,5 +402,5 @@ def _unreachable(members: Sequence[MemberView]) -> Iterator[Problem]:
         if member.is_partitioned:
             message = f"Node {member.id} is running, but the link to it is down: {member.problem}."
         if member.voter and spare == 0:
-            message += " If another member fails, the cluster will reject writes."
+            message += " If another member fails, writes and most reads will fail."
         yield Problem("error" if spare < 0 else "warning", "unreachable", member.id, message)

@@ -17,6 +17,7 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client import generate_latest
 
+import kvstore
 from kvstore._generated import kv
 from kvstore.hotcache.layout import cache_key_prefix
 from kvstore.hotcache.segments import open_reader
@@ -32,13 +33,16 @@ from kvstore.kvd.service import recent_changes, status
 from kvstore.kvd.service.health import ProcessHealth
 from kvstore.kvd.service.kv_service import KvService
 from kvstore.kvd.service.policy import Operation, Policy, Rule
+from rpcgen_py import TlsOptions
 from rpcgen_py.runtime.tls.session import TlsContexts
 from rpcgen_py.runtime.wire.address import parse_address
 from tests.kvstore.changes import put_op
 from tests.kvstore.client.shared_keys import MAX_UNREPORTED_HITS, SharedKeys
+from tests.kvstore.cluster import Cluster, tls_flags, within
 from tests.kvstore.kvd.api.http.client import LoopbackServer
 from tests.kvstore.kvd.service.fake_node import FakeNode, call_service, fake_segment
 from tests.support.environment.certificates import authority
+from tests.support.environment.ports import free_ports
 from tests.support.plugins.machine import NOBODY
 
 HOSTILE = b"<script>alert(1)</script>"
@@ -294,6 +298,56 @@ async def test_certificate_owner_sees_readable_keys(
         assert await shows_keys(port, host, names=set(), tls=bob)
 
 
+POLICY = """
+[[allow]]
+certificates = ["CN=alice,O=Example"]
+operations = ["write", "status"]
+
+[[allow]]
+certificates = ["CN=alice,O=Example"]
+operations = ["read"]
+prefixes = ["public"]
+"""
+
+
+@pytest.mark.slow
+def test_data_of_a_cluster_with_tls_and_a_policy(tmp_path: Path) -> None:
+    tls, policy = authority(), tmp_path / "policy.toml"
+    policy.write_text(POLICY)
+    cluster = Cluster(tmp_path, *tls_flags(tls.server), f"--initial-policy={policy}", count=2)
+    ports = dict(zip(cluster.nodes, free_ports(2), strict=True))
+    for number, member in cluster.nodes.items():
+        member.options += (f"--http-port={ports[number]}",)
+
+    def view(viewer: TlsOptions, number: int = 1) -> Any:
+        contexts = TlsContexts(viewer, server_side=False)
+        return asyncio.run(data(ports[number], "Host: node.example", tls=contexts))
+
+    def follower_knows_leader(number: int) -> bool:
+        """Return whether the node shows what only the leader can tell it."""
+        status_data = view(stranger, number)
+        pages = {f"https://localhost:{port}/" for port in ports.values()} - {status_data["page"]}
+        lags = [member["lag_entries"] for member in status_data["members"]]
+        return lags == [0, 0] and (status_data["leader"] or {}).get("page") in pages
+
+    def alice_sees_changes() -> bool:
+        for key in "public", "secret":
+            store.put(key, "v")
+        status_data = view(tls.client)
+        assert "secret" not in str(status_data)
+        changes = status_data["changes"]
+        return changes["hidden_per_second"] > 0 and "public" in str(changes["keys"])
+
+    stranger, bob = TlsOptions(ca=tls.file), tls.issue("bob", "/CN=bob")
+    with cluster, kvstore.connect(cluster.nodes[1].server, tls=tls.client, timeout=60) as store:
+        assert within(60, lambda: any(map(follower_knows_leader, ports)))
+        assert within(60, alice_sees_changes)
+        assert view(bob)["changes"]["keys"] == []
+        status_data = view(stranger)
+    assert status_data["changes"]["keys"] is status_data["hot_keys"]["keys"] is None
+    assert "open https://127.0.0.1" in status_data["changes"]["why"]
+
+
 def test_write_rate_follows_the_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     write_rate = WriteRate()
     for now, revision, expected in (
@@ -400,10 +454,13 @@ def test_advice_to_check_members_only_if_majority_is_stopped() -> None:
 
     # Both the "no leader" problem and `no_quorum_error` give this advice.
     assert advice(local_member, *stopped).count("check that the") == 2
+    assert "so do all reads but serializable ones" in advice(local_member, *stopped)
+    assert "run: kvctl cluster start" in advice(local_member, *stopped)
     text = advice(local_member, peers[0], stopped[1])  # a majority can still elect a leader
     assert "no leader has been elected yet; cannot reach node 3" in text
     assert "check that the" not in text
     assert "repair" not in text
     text = advice(local_member, *rejecting)
+    assert "cluster start" not in text
     assert "check that the" not in text
     assert text.count("it has other data") == 3  # a problem for each peer, and `no_quorum_error`

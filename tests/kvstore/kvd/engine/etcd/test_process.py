@@ -315,9 +315,19 @@ def test_node_waits_for_etcd(etcd_cluster: StartEtcd) -> None:
 @pytest.mark.slow
 def test_lost_quorum_is_reported(etcd_cluster: StartEtcd) -> None:
     etcd = etcd_cluster(members=3)
-    with EtcdKvd(etcd).launched() as node:
+    (http_port,) = free_ports(1)
+
+    def page_shows(*problems: str) -> bool:
+        data = json.loads(fetch(http_port, "/status.json")[1])
+        assert (data["leader"], data["etcd_endpoints"]) == (None, list(etcd.endpoints))
+        messages = [row["message"] for row in data["problems"] if row["kind"] == "no_leader"]
+        has_rate = data["writes_per_second"] is not None
+        return messages == list(problems) and has_rate == (not problems)
+
+    with EtcdKvd(etcd, f"--http-port={http_port}").launched() as node:
         node.wait_until_ready()
         node.ctl("put", "k", "v")
+        assert within(60, page_shows)
         down = etcd.followers()
         for member in down:
             etcd.kill(member)
@@ -332,6 +342,8 @@ def test_lost_quorum_is_reported(etcd_cluster: StartEtcd) -> None:
         # A health check can end an attempt to connect before that is refused.
         assert within(60, has_reasons)
         assert node.ctl("get", "k", "--consistency=serializable") == b"v\n"
+        problem = "etcd has no quorum, or does not reply: writes and most reads fail."
+        assert within(60, lambda: page_shows(problem))
 
 
 @pytest.mark.slow
