@@ -162,7 +162,8 @@ class DatagramLink:
     def drain(self, failure: OSError | None = None, *, ignores_errors: bool = False) -> None:
         """Handle the replies that have arrived, and only then `failure`, or any other error.
 
-        The kernel reports errors first, although a server may reply and then exit.
+        The kernel reports errors first, although a server may reply and then exit. EMSGSIZE fails
+        no call: a router has reported a smaller MTU, so the kernel fragments the retransmission.
         """
         for _ in range(_MAX_QUEUED):
             if self.socket is None or self._core.closed:
@@ -173,8 +174,9 @@ class DatagramLink:
                 break
             except OSError as error:
                 reraise_signal_error(error)
-                failure = failure or error.with_traceback(None)  # it would keep the client alive
-        if failure is not None and not ignores_errors:
+                if failure is None or failure.errno == errno.EMSGSIZE:
+                    failure = error.with_traceback(None)  # it would keep the client alive
+        if failure is not None and failure.errno != errno.EMSGSIZE and not ignores_errors:
             self._fail_calls(failure)
 
     def _fail_calls(self, error: OSError) -> None:
