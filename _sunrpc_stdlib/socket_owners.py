@@ -44,23 +44,37 @@ addresses, interface, cookie)."""
 _REPLY: Final = Struct("=4xH10xxB62xII")
 """`nlmsghdr` (type) and `inet_diag_msg` (state, user id, inode)."""
 
+_ROUTING: Final = 0  # the netlink protocol of rtnetlink(7)
+_GET_ROUTE: Final = 26
+_RTA_DST: Final = 1
+_RTA_OIF: Final = 4
+_LOCAL_ROUTE: Final = 24, 2  # RTM_NEWROUTE and RTN_LOCAL
 
-def peer_owner(protocol: _Protocol, peer: End, local: End) -> int | None:
+_ROUTE_REQUEST: Final = Struct("=IHH8xB11xHHIHH")
+"""`nlmsghdr`, `rtmsg` (family), an attribute with the interface, and the header of the address."""
+
+_ROUTE_REPLY: Final = Struct("=4xH17xB")
+"""The types in `nlmsghdr` and `rtmsg`."""
+
+
+def peer_owner(protocol: _Protocol, peer: End, local: End, scope: int = 0) -> int | None:
     """Return the user id of the socket at `peer`, which has called our socket at `local`.
 
     Return None if the peer is on another host, or if this system cannot name owners. A peer cannot
     bring about None by closing its socket or by using up our descriptors: that gives `NO_OWNER`.
+    `scope` is the index of the interface if either address is link-local.
     """
     # Linux drops packets from other hosts that have a loopback address, or the receiver's own.
-    if not (peer[0] == local[0] or _is_loopback(peer[0]) or _is_loopback(local[0])):
+    is_local = peer[0] == local[0] or _is_loopback(peer[0]) or _is_loopback(local[0])
+    if not (is_local or _is_own_address(peer[0], scope)):
         return None
     try:
-        state, user_id, inode = _describe(protocol, peer, local)
+        state, user_id, inode = _describe(protocol, peer, local, scope)
         # A closed socket has no inode, and can look like root's. A listener is another socket.
         if inode and state != _TCP_LISTEN and peer[0] != RELAY_HOST:
             return user_id
         # A kernel without the module for this protocol finds no socket, not even ours.
-        return NO_OWNER if state or _describe(protocol, local, peer)[0] else None
+        return NO_OWNER if state or _describe(protocol, local, peer, scope)[0] else None
     except OSError as error:
         return NO_OWNER if error.errno in SHORTAGE_ERRORS else None
 
@@ -78,13 +92,23 @@ def _is_loopback(host: str) -> bool:
     return host == "::1" or host.startswith("127.")
 
 
-def _describe(protocol: _Protocol, own: End, remote: End) -> tuple[int, int, int]:
+def _is_own_address(host: str, scope: int) -> bool:
+    """Return whether the kernel routes an address to this host; False if it cannot be asked."""
+    family = _socket.AF_INET6 if ":" in host else _socket.AF_INET
+    try:
+        ip = _socket.inet_pton(family, host.partition("%")[0])
+        header = _ROUTE_REQUEST.size + len(ip), _GET_ROUTE, _NLM_F_REQUEST
+        request = _ROUTE_REQUEST.pack(*header, family, 8, _RTA_OIF, scope, 4 + len(ip), _RTA_DST)
+        return _ask_kernel(_ROUTING, request + ip, _ROUTE_REPLY) == _LOCAL_ROUTE
+    except OSError:
+        return False
+
+
+def _describe(protocol: _Protocol, own: End, remote: End, scope: int = 0) -> tuple[int, int, int]:
     """Return the state, user id and inode of the socket at `own` that receives from `remote`.
 
     All three are 0 if there is none. Raises `OSError` if the kernel cannot be asked.
     """
-    if sys.platform != "linux":
-        return 0, 0, 0
     family = _socket.AF_INET6 if ":" in own[0] else _socket.AF_INET
     # For UDP, Linux expects the two ends in the opposite order.
     ends = (own, remote) if protocol == "tcp" else (remote, own)
@@ -92,12 +116,20 @@ def _describe(protocol: _Protocol, own: End, remote: End) -> tuple[int, int, int
     ips = [_socket.inet_pton(family, host.partition("%")[0]) for host, _ in ends]
     header = _REQUEST.size, _BY_FAMILY, _NLM_F_REQUEST
     number = _socket.IPPROTO_TCP if protocol == "tcp" else _socket.IPPROTO_UDP
-    request = _REQUEST.pack(*header, family, number, _ANY, *ports, *ips, _LOOPBACK, _ANY, _ANY)
-    kernel = _socket.socket(_socket.AF_NETLINK, _socket.SOCK_RAW, _SOCK_DIAG)
+    interface = scope or _LOOPBACK
+    request = _REQUEST.pack(*header, family, number, _ANY, *ports, *ips, interface, _ANY, _ANY)
+    kind, state, user_id, inode = _ask_kernel(_SOCK_DIAG, request, _REPLY)
+    return (state, user_id, inode) if kind == _BY_FAMILY else (0, 0, 0)
+
+
+def _ask_kernel(protocol: int, request: bytes, layout: Struct) -> tuple[int, ...]:
+    """Send a netlink request, and return the fields of the reply. Raises `OSError`."""
+    if sys.platform != "linux":
+        raise OSError(errno.EAFNOSUPPORT, "only Linux has netlink")
+    kernel = _socket.socket(_socket.AF_NETLINK, _socket.SOCK_RAW, protocol)
     try:
         kernel.send(request)
         reply = kernel.recv(4096, _socket.MSG_DONTWAIT)  # it is ready when `send` returns
     finally:
         kernel.close()
-    kind, state, user_id, inode = _REPLY.unpack_from(reply.ljust(_REPLY.size))
-    return (state, user_id, inode) if kind == _BY_FAMILY else (0, 0, 0)
+    return layout.unpack_from(reply.ljust(layout.size))

@@ -14,7 +14,9 @@ from rpcgen_py.runtime.transport.sockets.system import peer_of
 from sunrpc_calc._generated import calc
 from sunrpc_calc.service import Calculator1
 from tests.rpcgen_py.runtime.transport.harness import hosting, reset_at_close
+from tests.support.environment.network_namespaces import PrivateHost
 from tests.support.environment.other_users import stranger
+from tests.support.environment.source_tree import PROJECT
 from tests.support.plugins.machine import NOBODY
 
 pytestmark = pytest.mark.needs("socket owners")
@@ -150,3 +152,59 @@ def test_owner_is_known_when_idle_connections_take_all_descriptors(kind: str) ->
         finally:
             for client in clients:
                 client.close()
+
+
+@pytest.mark.needs("other users")
+def test_ids_above_two_billion_are_positive() -> None:
+    number = 3_000_000_000
+    os.setegid(number)
+    os.seteuid(number)
+    try:
+        own, other = socket.socketpair()
+    finally:
+        os.seteuid(0)
+        os.setegid(0)
+    with own, other:
+        assert peer_of(own, "unix", "").process == (os.getpid(), number, number)
+
+
+_CALL_OWN_ADDRESSES = """
+import socket
+from _sunrpc_stdlib.socket_owners import peer_owner
+from sunrpc_calc._generated import calc
+from sunrpc_calc.service import Calculator1
+from tests.rpcgen_py.runtime.transport.harness import hosting
+
+def policy(identity, _):
+    return identity.peer.owner == 0
+
+# A call to the second IPv4 address comes from the first.
+for wildcard, host in ("[::]", "[fe80::5%lan0]"), ("0.0.0.0", "192.0.2.2"):
+    for transport in "tcp", "udp":
+        with hosting(Calculator1(), at=f"{transport}://{wildcard}:0", policy=policy) as address:
+            with calc.CALC_V1Client(f"{transport}://{host}:{address.port}", timeout=60) as client:
+                client.ADD(calc.operands(1, 2))
+
+with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+    sock.bind(("::", 4000))
+    lan0, lan1 = map(socket.if_nametoindex, ("lan0", "lan1"))
+    assert peer_owner("udp", ("fe80::5", 4000), ("fe80::6", 4000), lan0) == 0
+    # These are neighbours, although one has an address that we have on another link.
+    assert peer_owner("udp", ("fe80::5", 4000), ("fe80::6", 4000), lan1) is None
+    assert peer_owner("udp", ("fe80::7", 4000), ("fe80::5", 4000), lan0) is None
+    assert peer_owner("udp", ("192.0.2.3", 4000), ("192.0.2.1", 4000)) is None
+"""
+
+
+@IPV6
+def test_owner_is_known_at_each_address_of_the_host() -> None:
+    setup = """
+        ip link add lan0 type veth peer name lan1; ip link set lan0 up; ip link set lan1 up
+        ip address add 192.0.2.1/24 dev lan0; ip address add 192.0.2.2/24 dev lan0
+        ip address add fe80::5/64 dev lan0 nodad
+        until ip -6 route show table local | grep -q fe80::5; do sleep 0.01; done
+        cd "$0"; exec "$@"
+    """
+    with PrivateHost(rpcbind=False) as host:
+        result = host.run("sh", "-ec", setup, PROJECT, sys.executable, "-c", _CALL_OWN_ADDRESSES)
+    assert result.returncode == 0, result.stderr
