@@ -2,27 +2,37 @@
 
 A file is replaced by renaming a draft over it, so that readers see either the old content or the
 new one. Because the draft is a new file, it first has to get the old one's mode, owner and ACL.
+
+A draft is locked while it is in use, so the next writer in its directory can tell that a killed
+process has abandoned it, and deletes it. Windows has no such lock, so there it stays.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import shutil
 import stat
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from _sunrpc_stdlib.cmdline.argument_types import resolve_output
 from _sunrpc_stdlib.guards.probes import is_file
 
+with suppress(ImportError):  # Windows has none
+    import fcntl
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
     from typing import BinaryIO
 
 _HEAD_SIZE: Final = 64 << 10
 """Number of bytes to search for a mark. Users may have put a licence before it."""
+
+_DRAFT_PREFIX: Final = ".sunrpc-kv-draft-"
 
 
 class _FileAccess(NamedTuple):
@@ -88,17 +98,54 @@ def replace_atomically(path: Path, mode: int = 0o666, max_mode: int = 0o777) -> 
     nothing from an empty file, such as one that `touch` created.
     """
     access, is_secret = _access_to_keep(path, max_mode), mode == 0o600
-    draft = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
-    mode = 0o600 if access else mode
-    try:
-        with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+    with _new_draft(path.parent, 0o600 if access else mode) as (draft, file):
+        with file:
             if access and (not is_secret or path.stat().st_size):
                 (access if is_secret else _try_owner(access, file.fileno())).apply(file.fileno())
             yield file
         draft.replace(path)
-    except BaseException:
-        draft.unlink(missing_ok=True)
-        raise
+
+
+@contextmanager
+def draft_directory(parent: Path) -> Iterator[Path]:
+    """Yield a private directory, which is deleted unless you rename it. Raises `OSError`."""
+    # The lock is on a file, because NFS doesn't show that of a directory to other hosts.
+    with _new_draft(parent, 0o600) as (draft, _):
+        (directory := Path(f"{draft}.d")).mkdir(0o700)
+        yield directory
+
+
+@contextmanager
+def _new_draft(directory: Path, mode: int) -> Iterator[tuple[Path, BinaryIO]]:
+    """Delete abandoned drafts, and yield a new one, which stays locked even if you close it."""
+    for draft in directory.glob(_DRAFT_PREFIX + "[0-9a-f]" * 8):
+        _delete_if_abandoned(draft)
+    with ExitStack() as stack:
+        while True:
+            draft = directory / f"{_DRAFT_PREFIX}{os.urandom(4).hex()}"
+            stack.callback(_delete_draft, draft)
+            file = stack.enter_context(open(draft, "x+b", opener=partial(os.open, mode=mode)))
+            if sys.platform != "win32":
+                stack.callback(os.close, descriptor := os.dup(file.fileno()))
+                with suppress(OSError):  # without locks, nobody takes it for abandoned either
+                    fcntl.flock(descriptor, fcntl.LOCK_EX)
+            if is_file(draft):  # or another writer has deleted it before it was locked
+                break
+        yield draft, file
+
+
+def _delete_if_abandoned(draft: Path) -> None:
+    if sys.platform != "win32":
+        with suppress(OSError), ExitStack() as stack:  # it is in use, or another user's
+            descriptor = os.open(draft, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+            stack.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            _delete_draft(draft)
+
+
+def _delete_draft(draft: Path) -> None:
+    shutil.rmtree(f"{draft}.d", ignore_errors=True)
+    draft.unlink(missing_ok=True)
 
 
 def _try_owner(access: _FileAccess, descriptor: int) -> _FileAccess:

@@ -32,9 +32,9 @@ from math import inf
 from pathlib import Path
 from shlex import quote
 from socket import socket
-from tempfile import TemporaryDirectory
 from typing import Final, Literal, NamedTuple
 
+from _sunrpc_stdlib.cmdline.atomic_write import draft_directory
 from _sunrpc_stdlib.directories import state_directory, sync_directory
 from _sunrpc_stdlib.guards.probes import exists, is_dir, is_file
 from kvstore.kvd.config import KVD_PREFIX
@@ -507,8 +507,7 @@ _VALID_DAYS: Final = 3650
 
 def create_certificates(directory: Path) -> None:
     """Create the directory `tls` of a cluster. Raises `ClusterError`, `OSError`."""
-    with TemporaryDirectory(dir=directory.parent, prefix=".tls-") as draft:
-        path = Path(draft)
+    with draft_directory(directory.parent) as path:
         _create_certificate(path, "ca", "authority")
         _create_certificate(path, "node", "holder", "-CA", "ca.crt", "-CAkey", "ca.key")
         _create_certificate(path, "client", "holder", "-CA", "ca.crt", "-CAkey", "ca.key")

@@ -1,8 +1,11 @@
 """A file that one of our commands replaces keeps its mode, owner and ACL."""
 
+import fcntl
 import os
 import shutil
 import stat
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -161,3 +164,50 @@ def test_unreadable_output_is_refused_with_advice(
     Path("compiled.py").touch(0o000)
     with without_root(tmp_path), pytest.raises(ValueError, match="cannot be read; delete it"):
         check_replaceable(Path("compiled.py"), "mark")
+
+
+_BEGIN_DRAFTS = """
+import sys
+from pathlib import Path
+from _sunrpc_stdlib.cmdline.atomic_write import draft_directory, replace_atomically
+
+directory = Path(sys.argv[1])
+with replace_atomically(directory / "monday"), draft_directory(directory) as draft:
+    (draft / "log").touch()
+    print(flush=True)
+    input()
+"""
+
+
+@pytest.mark.parametrize("name", ["snapshot", "export"])
+def test_only_abandoned_drafts_are_deleted(tmp_path: Path, name: str) -> None:
+    (users_file := tmp_path / f".{name}.20270109").touch()
+    command = [sys.executable, "-c", _BEGIN_DRAFTS, tmp_path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        assert other.stdout.readline()
+        before = set(tmp_path.rglob("*"))
+        WRITERS[name](tmp_path / name)
+        assert set(tmp_path.rglob("*")) == {*before, tmp_path / name}
+        other.kill()
+    (tmp_path / name).unlink()
+    WRITERS[name](tmp_path / name)
+    assert not before & set(tmp_path.rglob("*")) - {users_file}
+    assert users_file.exists()
+
+
+@pytest.mark.parametrize(("module", "step"), [(fcntl, "flock"), (os, "replace")])
+def test_draft_survives_another_writer(tmp_path: Path, module: object, step: str) -> None:
+    """The other one comes before the draft is locked, or after it is closed."""
+
+    def write_first(*arguments: object) -> None:
+        patch.undo()
+        atomic_write(tmp_path / "other", b"other")
+        getattr(module, step)(*arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, step, write_first)
+        atomic_write(tmp_path / "own", b"own")
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {
+        "own": "own",
+        "other": "other",
+    }

@@ -277,10 +277,11 @@ def test_interrupted_restore_leaves_no_directory(tmp_path: Path, number: signal.
     assert process.returncode == (128 + number if number is signal.SIGTERM else -number)
     names = [path.name for path in new.iterdir()]
     if number is signal.SIGKILL:
-        assert all(name.startswith(".node-") for name in names)
+        assert all(name.startswith(".sunrpc-kv-draft-") for name in names)
     else:
         assert names == []
     assert kvctl(*words).returncode == 0
+    assert not list(new.glob(".*"))
 
 
 @pytest.mark.slow
