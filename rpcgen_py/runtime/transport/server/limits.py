@@ -201,7 +201,7 @@ def resolve_server_options(
     max_buffered = max_buffered or max(1 << 27, 2 * max_record)  # room for two records at least
     is_complete_record = core.is_complete_record if record_marking == "lenient" else None
     if tls is not None and not tls.required:
-        # A silent client may be one in C, which has no TLS, and would not connect again.
+        # A silent client may be a plain rpcgen stub, which lacks TLS and never reconnects.
         limits.setdefault("handshake_timeout", inf)
     server_limits = Limits(
         max_record=max_record,

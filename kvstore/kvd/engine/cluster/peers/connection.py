@@ -66,6 +66,8 @@ class PeerConnection:
         self._address = address
         self._key = key
         self._core = ClientCore()
+        # Not a method, because the protocol would then keep this object in a reference cycle.
+        self._disconnect = partial(_disconnect, self.lost, self._core, address)
         self._protocol = ClientProtocol(self._core, PEER_RECORD_MAX, _do_nothing, self._disconnect)
 
     @classmethod
@@ -85,8 +87,8 @@ class PeerConnection:
         except HostnameMismatchError:
             sock.close()
             raise HandshakeError(
-                f"its certificate is not for {address.host!r}; add this name to the "
-                "certificate, or use the certificate's name in --peers and --advertise"
+                f"its certificate is not for {address.host!r}; add this name to its "
+                "subjectAltName, or use the certificate's name in --peers and --advertise"
             ) from None
         except BaseException:
             sock.close()
@@ -181,10 +183,13 @@ class PeerConnection:
         self.start_close()
         await self._protocol.close()
 
-    def _disconnect(self, reason: str, error: type[ReplyError]) -> None:
-        if not self.lost.done():
-            self.lost.set_result(None)
-            self._core.disconnect(reason, error, server=self._address)
+
+def _disconnect(
+    lost: asyncio.Future[None], core: ClientCore, peer: Address, reason: str, error: type[ReplyError]
+) -> None:
+    if not lost.done():
+        lost.set_result(None)
+        core.disconnect(reason, error, server=peer)
 
 
 def _do_nothing() -> None:
