@@ -12,11 +12,14 @@ from _sunrpc_stdlib.text_files import check_text, decode_text, read_limited
 MAX_FILE_SIZE: Final = 1 << 16
 """Maximum size in bytes of an options file, and of the login for etcd."""
 
-_SHELL_SYNTAX: Final = re.compile(r"""\s(#|;|--[a-z])|\\( |$)|\$[{(]|(^|^--[\w-]+=|/)[\s"'`$]""")
+_SHELL_SYNTAX: Final = re.compile(
+    r"""\s(#|;|--[a-z])|\\( |$)|\$[{(]|(^|^--[\w-]+=|/)[\s"'`$«»\u2018-\u201f\u2039\u203a]"""
+)
 """Matches what a shell would interpret, but would become part of a value in an options file.
 
 That is a comment or another option, an escaped blank or newline, a substitution, and a blank, quote
-or variable at the beginning of the value or of a name in its path.
+or variable at the beginning of the value or of a name in its path. Quotes include the typographic
+ones that a word processor puts in their place.
 """
 
 _VARIABLE: Final = re.compile(r"\$\w")

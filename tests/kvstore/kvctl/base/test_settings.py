@@ -61,6 +61,10 @@ def run_line(line: str) -> subprocess.CompletedProcess[str]:
         "/my\\ disk",
         '/srv/"my disk"',
         "`pwd`/x",
+        "“/x”",
+        "„/x“",
+        "«/x»",
+        "/srv/\u2018my disk\u2019",
     ],
 )
 def test_shell_syntax_is_a_value_only_on_the_command_line(value: str, separator: str) -> None:
@@ -72,7 +76,19 @@ def test_shell_syntax_is_a_value_only_on_the_command_line(value: str, separator:
 
 @pytest.mark.parametrize("separator", ["=", "\n"])
 @pytest.mark.parametrize(
-    "value", ["/a b", "/C# code", "/a--b", "/a -- b", "/Bo's", "/a='b'", "/c$", "/C$/kv"]
+    "value",
+    [
+        "/a b",
+        "/C# code",
+        "/a--b",
+        "/a -- b",
+        "/Bo's",
+        "/a='b'",
+        "/c$",
+        "/C$/kv",
+        "/Bo\u2019s",
+        "/a “b”",
+    ],
 )
 def test_options_file_takes_unusual_path(value: str, separator: str) -> None:
     Path("options").write_text(f"  # a comment\n--data-dir{separator}{value} \r\n")
