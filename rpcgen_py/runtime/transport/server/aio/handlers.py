@@ -239,7 +239,7 @@ class HandlerRunner(TurnScheduler):
         if not future.cancelled():
             error = future.exception()
             reply = _reply_to(call, future.result()) if error is None else call.fail(error)
-        elif self.is_stopping:
+        elif self.is_stopping or call.connection.closed:
             call.abandon()
             reply = None  # the client notices that the connection is closed
         else:
