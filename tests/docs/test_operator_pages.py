@@ -242,9 +242,7 @@ def test_set_policy_and_revoke_right(hosts: ServiceHosts) -> None:
     assert "certificate: CN=web" in output_of(host1, f"{web} whoami")
     output_of(host1, f"{web} put shop/open yes")
     assert exit_code_of(host1, f"{web} put mykey no") == ExitCode.DENIED
-    warning, confirmation = output_of(host1, "kvctl put mykey 'Hello World'")
-    assert warning == "kvctl: the policy denies this to you; using the cluster key"
-    assert confirmation == "OK (replicated to 3 nodes)"
+    assert output_of(host1, "kvctl put mykey 'Hello World'") == ["OK (replicated to 3 nodes)"]
     hosts.follow(section(page("auth-kv"), "### Revoke a permission"))
     assert exit_code_of(host1, f"{web} put shop/open no") == ExitCode.DENIED
     assert output_of(host1, f"{web} get shop/open") == ["yes"]

@@ -373,11 +373,16 @@ class Policy:
         namespace: bytes | None,
         keys: kv.kv_key_range | None,
     ) -> None:
-        """Do as `authorize` does, and log a denial, except that of a health check."""
+        """Do as `authorize` does, and log a denial.
+
+        Health checks and requests for the status are exempt, because clients make them on their
+        own, and go on without an answer.
+        """
         try:
             self.authorize(identity, operation, namespace, keys)
         except RequestError as error:
-            if error.code == kv.KV_DENIED and (operation, keys) != HEALTH_CHECK:
+            is_routine = operation is Operation.STATUS or (operation, keys) == HEALTH_CHECK
+            if error.code == kv.KV_DENIED and not is_routine:
                 log_denial(identity, _ACTIONS[operation] + ("" if keys is None else " keys"))
             raise
 

@@ -10,7 +10,7 @@ from _sunrpc_stdlib.rate_limited_log import BURST
 from kvstore.client.admin import Admin
 from kvstore.errors import PermissionDeniedError
 from kvstore.kvd.service.accounts import hash_password
-from tests.kvstore.cluster import Kvd
+from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiNode, encode
 
 POLICY = """
@@ -61,3 +61,15 @@ def test_caller_cannot_flood_or_forge_log(tmp_path: Path) -> None:
         lines = stop_and_read_log(node)
     assert BURST <= len(lines) < 2 * BURST
     assert set(lines[:BURST]) == {f"{ANONYMOUS} tried to read keys"}
+
+
+def test_successful_commands_are_not_logged(tmp_path: Path) -> None:
+    key, export = f"--cluster-key-file={KEY_FILE}", ("export", f"--output={tmp_path}/keys")
+    with Kvd(tmp_path / "node") as node:
+        node.set_policy(POLICY.replace(', "status"', ""))
+        for words in (key, "put", "app/k", "v"), (key, *export), (*export, "--prefix", "app/"):
+            assert kvctl(*words, server=node.server).returncode == 0
+        result = kvctl(f"{key}.missing", "get", "app/k", server=node.server)
+        assert result.stdout == b"v\n"
+        assert b"continuing without the cluster key: cannot read" in result.stderr
+        assert "denied" not in node.stop()
