@@ -36,6 +36,7 @@ class _OpenSnapshot:
         self.pieces = content.pieces()
         self.last_reply: admin.admin_snapshot_ok | None = None
         self.is_reading = False
+        self.has_reader_left: Callable[[], bool] = lambda: False
         self._on_idle = on_idle
         self._timer = asyncio.get_running_loop().call_later(_IDLE_TIMEOUT, on_idle)
 
@@ -62,23 +63,35 @@ class AdminSnapshots:
     def start(self, freeze: Callable[[], SnapshotContent]) -> int:
         """Open a snapshot of the state that `freeze` returns, and return its id.
 
-        Raises `NodeError` (KV_BUSY) if too many are open.
+        Raises `NodeError` (KV_BUSY) if too many are being downloaded.
         """
         for snapshot_id, snapshot in tuple(self._snapshots.items()):
             # A fully read snapshot is kept only in case of a retry, so evict it.
             if snapshot.last_reply is not None and snapshot.last_reply.last:
                 self._release(snapshot_id)
+        for snapshot_id, snapshot in tuple(self._snapshots.items()):
+            # A reader that has disconnected may come back, so evict only if the room is needed.
+            is_full = len(self._snapshots) >= _MAX_SNAPSHOTS
+            if is_full and not snapshot.is_reading and snapshot.has_reader_left():
+                self._release(snapshot_id)
         if len(self._snapshots) >= _MAX_SNAPSHOTS:
-            raise busy_error("snapshots", retry_after_ms=5000)
+            text = (
+                f"{_MAX_SNAPSHOTS} snapshots are already being downloaded from this node; try "
+                f"again when one has ended, or has been idle for {_IDLE_TIMEOUT:.0f} s"
+            )
+            raise NodeError(kv.KV_BUSY, text, retry_after_ms=5000)
         snapshot_id = secrets.randbelow(2**63 - 1) + 1
         self._snapshots[snapshot_id] = _OpenSnapshot(freeze(), lambda: self._release(snapshot_id))
         return snapshot_id
 
-    async def read(self, snapshot_id: int, offset: int) -> admin.admin_snapshot_ok:
+    async def read(
+        self, snapshot_id: int, offset: int, has_reader_left: Callable[[], bool]
+    ) -> admin.admin_snapshot_ok:
         """Return the part of the content that starts at `offset`.
 
-        `offset` is the end of the last reply, or its start if the caller did not receive it. Raises
-        `NodeError`: KV_BUSY, KV_INVALID.
+        `offset` is the end of the last reply, or its start if the caller did not receive it.
+        `has_reader_left` tells whether the caller has disconnected since. Raises `NodeError`:
+        KV_BUSY, KV_INVALID.
         """
         snapshot = self._snapshots.get(snapshot_id)
         if snapshot is None:
@@ -87,6 +100,7 @@ class AdminSnapshots:
         if snapshot.is_reading:
             raise busy_error("calls for this snapshot", retry_after_ms=100)
         snapshot.restart_timer()
+        snapshot.has_reader_left = has_reader_left
         previous = snapshot.last_reply
         if previous is not None and offset == previous.offset:
             return previous

@@ -543,7 +543,7 @@ class ClusterOperations:
             # Include all changes that were acknowledged before the call.
             await self._node.wait_until_current(request)
             snapshot_id = self._snapshots.start(self._freeze)
-        ok = await self._snapshots.read(snapshot_id, arg.offset)
+        ok = await self._snapshots.read(snapshot_id, arg.offset, request.cancelled)
         return admin.admin_snapshot_result_KV_OK(ok=ok)
 
     async def hash(self, request: Request) -> admin.admin_hash_result:

@@ -129,7 +129,7 @@ class EtcdOperations:
             request = pb.RangeRequest(key=b"\0", count_only=True)
             await self._client.call(RANGE, request, call.wait_deadline)
             snapshot_id = self._snapshots.start(lambda: _Snapshot(self._client))
-        ok = await self._snapshots.read(snapshot_id, call.arg.offset)
+        ok = await self._snapshots.read(snapshot_id, call.arg.offset, call.cancelled)
         return admin.admin_snapshot_result_KV_OK(ok)
 
     async def _reject(self, _: Any) -> NoReturn:
