@@ -217,7 +217,7 @@ class Watches:
                 await engine.wait_until_current(request)
                 position = kv.kv_watch_position(engine.state_machine.revision + 1, offset=0)
         except RequestError as error:
-            self._finish(watch, error)
+            self._finish(watch, error.with_traceback(None))  # or it is in a cycle with its future
         else:
             self._poll(watch, position)
 

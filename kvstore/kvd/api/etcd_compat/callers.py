@@ -253,9 +253,11 @@ class ApiRequestContext:
         deadline = monotonic() + LEADER_TIMEOUT
         while True:
             reply: Any = self.service.call(spec, arg, self)
-            if isinstance(reply, (DeferredReply, CoroutineType)):
-                reply = await _PendingReply.of(reply, self)
-            self._callbacks.clear()
+            try:
+                if isinstance(reply, (DeferredReply, CoroutineType)):
+                    reply = await _PendingReply.of(reply, self)
+            finally:
+                self._callbacks.clear()  # they refer to this context
             node_id = self.service.engine.node_id
             if reply.header.node_id != node_id:  # the leader has answered, but the client called us
                 reply = replace(reply, header=replace(reply.header, node_id=node_id))

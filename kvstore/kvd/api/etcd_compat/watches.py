@@ -172,8 +172,9 @@ class _WatchStream:
 
     def add_behind(self, watch: _Watch) -> None:
         """Read the history for a watch."""
-        self._behind[watch] = None
-        self._has_work.set()
+        if watch.id in self._watches:  # or else the stream has ended
+            self._behind[watch] = None
+            self._has_work.set()
 
     def header(self, revision: int) -> pb.ResponseHeader:
         """Return the header of a response."""
@@ -198,6 +199,8 @@ class _WatchStream:
             self._feed.after_batch.discard(self._answer_progress)
             self._node_watches.listeners.discard(self._has_work.set)
             self._node_watches.unsubscribe_soon(self._watches.values())
+            self._watches.clear()  # each watch refers to this stream
+            self._behind.clear()
 
     async def _work(self) -> None:
         if error := self._node_watches.node_error(needs_leader=self._context.needs_leader):
@@ -400,6 +403,7 @@ class _WatchStream:
         try:
             batch = await self._feed.read(watch, watch.flags, self._charge)
         except RequestError as error:
+            error.__traceback__ = None  # it would form a cycle with the feed's future
             if error.code != kv.KV_COMPACTED:
                 raise
             compacted_revision = self._service.engine.state_machine.compacted_revision

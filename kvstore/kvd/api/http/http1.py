@@ -46,6 +46,7 @@ class Http1:
                 if self._http.their_state is h11.SEND_BODY:
                     self._parse_event(data)
         except h11.RemoteProtocolError as error:
+            error.__traceback__ = None  # one of h11's frames refers to the error, in a cycle
             self._reject(HttpError(error.error_status_hint, str(error)))
         except HttpError as error:
             self._reject(error)

@@ -122,7 +122,8 @@ class ReadPathMixin:
                 callback=future_callback(permit),
             )
             await permit
-        except RequestError:
+        except RequestError as error:
+            error.__traceback__ = None  # it would form a cycle with `permit`
             return False
         return True
 

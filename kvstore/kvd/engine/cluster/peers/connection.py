@@ -185,7 +185,11 @@ class PeerConnection:
 
 
 def _disconnect(
-    lost: asyncio.Future[None], core: ClientCore, peer: Address, reason: str, error: type[ReplyError]
+    lost: asyncio.Future[None],
+    core: ClientCore,
+    peer: Address,
+    reason: str,
+    error: type[ReplyError],
 ) -> None:
     if not lost.done():
         lost.set_result(None)

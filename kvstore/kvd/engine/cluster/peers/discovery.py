@@ -90,6 +90,7 @@ class _Discovery:
 
     async def stop(self) -> None:
         await cancel_tasks(*self._tasks.values())
+        self._tasks.clear()  # their tracebacks refer to this object
 
     def _start_query(self, address: str, node_id: int) -> None:
         self._tasks[address] = start_background_task(self._query_repeatedly(address, node_id))
