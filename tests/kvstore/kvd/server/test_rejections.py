@@ -5,8 +5,6 @@ could fill a node's memory long before it is collected.
 """
 
 import json
-import re
-import signal
 import socket
 from base64 import b64encode
 from collections.abc import Callable, Iterator
@@ -20,7 +18,7 @@ from kvstore._generated import kv
 from tests.kvstore.changes import prefix, put_op, range_op, txn_op
 from tests.kvstore.cluster import Cluster, Kvd, within
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster
-from tests.kvstore.kvd.garbage_counting_node import FULL, LARGE_BYTES, PREFIX
+from tests.kvstore.kvd.garbage_counting_node import FULL, LARGE_BYTES, count_objects
 from tests.kvstore.kvd.service.calls import arguments, header
 from tests.support.processes.fork_server import FORKED_PYTHON
 
@@ -47,21 +45,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def garbage_of(node: Kvd) -> dict[str, int]:
-    """Return the number of unreachable objects of each type, since the last call."""
-    node.process.send_signal(signal.SIGURG)
-    counts: dict[str, int] = json.loads(node.wait_for(re.compile(f"{PREFIX}(.*)"))[1])
-    return counts
-
-
 def assert_no_garbage(nodes: list[Kvd], reject: Callable[[Kvd], object]) -> None:
     """Assert that nothing is left for each rejected call, at any of the nodes."""
     for node in nodes:
-        garbage_of(node)
+        count_objects(node)
     for node in nodes:
         reject(node)
     for node in nodes:
-        garbage = garbage_of(node)
+        garbage = count_objects(node).garbage
         assert max(garbage.values()) < REPETITIONS, garbage
 
 
@@ -129,14 +120,14 @@ def test_incomplete_call_leaves_no_large_garbage(cluster: Cluster, is_http: bool
     if is_http:
         port = http_port(node)
         head = b"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 1000000\r\n\r\n"
-    garbage_of(node)
+    count_objects(node)
     for _ in range(REPETITIONS):
         with socket.create_connection(("localhost", port), timeout=60) as connection:
             connection.sendall(head + bytes(500_000))
             connection.shutdown(socket.SHUT_WR)
             while connection.recv(4096):
                 pass
-    assert garbage_of(node)[LARGE_BYTES] == 0
+    assert count_objects(node).garbage[LARGE_BYTES] == 0
 
 
 def test_put_without_space_leaves_no_garbage(cluster: Cluster) -> None:
