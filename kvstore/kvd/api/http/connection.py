@@ -158,7 +158,7 @@ class HttpConnection(Receiver):
         if has_more or (requests.jobs and self._may_run_jobs()):
             self.wake()
         if transport.is_closing():
-            if not (requests.job_count or self in self._connections):
+            if not (self._is_queued or requests.job_count or self in self._connections):
                 self._release()
             return
         if self._is_reading_paused and len(self._input) < _RECEIVE_SIZE:

@@ -1,7 +1,10 @@
 """HTTP/1.1 over real sockets: persistent connections, streams, limits and hostile clients."""
 
 import asyncio
+import socket
 import ssl
+import struct
+import time
 from contextlib import closing
 from http.client import HTTPConnection, HTTPSConnection
 
@@ -10,6 +13,7 @@ import pytest
 from kvstore.kvd.api.http import server
 from kvstore.kvd.api.http.messages import HttpError, HttpResponse
 from kvstore.kvd.api.http.requests import HttpRequest
+from rpcgen_py.lowlevel import TIME_SLICE
 from rpcgen_py.runtime.tls.session import TlsContexts
 from tests.kvstore.kvd.api.http.client import LoopbackServer, exchange, send, serving
 from tests.kvstore.kvd.api.http.handlers import Endless, Gate, echo
@@ -107,6 +111,29 @@ async def test_stream_sends_chunks_until_client_disconnects(junk: bytes) -> None
         assert not stream.has_ended.is_set()
         writer.close()
         await stream.has_ended.wait()
+
+
+async def test_handler_of_lost_connection_may_use_up_its_turn() -> None:
+    has_started, has_ended = asyncio.Event(), asyncio.Event()
+
+    async def handle(request: HttpRequest) -> HttpResponse:
+        has_started.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            time.sleep(2 * TIME_SLICE)  # noqa: ASYNC251 (it stands for computation)
+            has_ended.set()
+        return await echo(request)
+
+    async with serving(handle) as port:
+        _, writer = await asyncio.open_connection("localhost", port)
+        writer.write(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
+        await has_started.wait()
+        linger = struct.pack("ii", 1, 0)  # so that closing resets the connection
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+        writer.close()
+        await has_ended.wait()
+        assert await status_of(port, b"?\r\n\r\n") == b"400 "
 
 
 async def test_client_that_stops_sending_gets_its_responses() -> None:
