@@ -284,7 +284,10 @@ class Dialer:
             if rotation is not None:
                 rotation.record_connection(sock, settings.core, move_time)
                 deadline = rotation.handshake_deadline(deadline)
-            if (tls := settings.tls) is None or address.transport == "unix":
-                return sock, None
-            named = address.with_endpoint(self.server.tls_host, address.port)
-            return sock, await start_tls(waiter, sock, named, tls, settings.program, deadline)
+            session = None
+            if (tls := settings.tls) is not None and address.transport != "unix":
+                named = address.with_endpoint(self.server.tls_host, address.port)
+                session = await start_tls(waiter, sock, named, tls, settings.program, deadline)
+            # No verifier covers GOAWAY, so a forged one could make a protected call run twice.
+            settings.core.trusts_goaway = settings.protecting_auth is None or session is not None
+            return sock, session

@@ -88,10 +88,10 @@ class TlsStream(asyncio.Transport, asyncio.BufferedProtocol):
         self._protocol.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        protocol, error = self._protocol, self._problem or exc
-        # Both refer to this object, and a cycle would keep the session until the collector runs.
-        del self._protocol, self._problem
-        protocol.connection_lost(error)
+        try:
+            self._protocol.connection_lost(self._problem or exc)
+        finally:  # both refer to this object, and a cycle would keep the session's memory
+            del self._protocol, self._problem
 
     # ------------------------------------------------------------------ the transport
 

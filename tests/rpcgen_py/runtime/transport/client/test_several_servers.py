@@ -377,6 +377,9 @@ def test_server_without_room_for_calls_is_left(method: str, options: Any, tmp_pa
             client.timeout, futures = SHORT_TIMEOUT, []
             with pytest.raises(NotSentError, match=r"no more calls|already in progress"):
                 futures.extend(getattr(client, method)(ECHO, b"lost") for _ in range(100_000))
+            if method == "send":
+                with pytest.raises(ConnectionLostError, match="one-way calls may not have run"):
+                    invoke(client, ECHO, b"unsent", timeout=10)
             invoke(client, ECHO, b"next", timeout=10)
     assert spare.seen == [b"next"]
 

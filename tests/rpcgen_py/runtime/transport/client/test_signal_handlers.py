@@ -21,7 +21,7 @@ import _sunrpc_stdlib
 import ipc_suite
 import rpcgen_py
 from rpcgen_py import ChannelConnection, ChannelServer, Hook, connect
-from rpcgen_py.errors import ReplyTimeout, RpcError
+from rpcgen_py.errors import ConnectionLostError, ReplyTimeout, RpcError
 from rpcgen_py.runtime.transport.connection import CallFuture, Connection
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
@@ -173,7 +173,11 @@ def test_kept_ctrl_c_does_not_disturb_later_call(
             if not handler.place:  # the operation has fewer steps
                 break
             assert kept or KeyboardInterrupt in dropped, f"Ctrl-C at {handler.place} was lost"
-            later = client.submit(ECHO, b"after %d" % step)
+            try:
+                later = client.submit(ECHO, b"after %d" % step)
+            except ConnectionLostError:  # nothing can confirm a one-way call on the closed link
+                assert operation == "send", handler.place
+                later = client.submit(ECHO, b"after %d" % step)
             kept.clear()
             gc.collect(1)
             assert later.result() == b"after %d" % step, handler.place

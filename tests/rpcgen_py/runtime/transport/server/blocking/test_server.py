@@ -339,10 +339,11 @@ def test_call_during_idle_close_is_executed_once(
 ) -> None:
     """Close a connection as idle after a call has arrived, but before its thread has read it."""
     streams: list[ThreadedServerStream] = []
-    may_close = threading.Event()
+    may_close, is_idle = threading.Event(), threading.Event()
 
     class SlowSocket(socket.socket):
         def recv(self, size: int, flags: int = 0, /) -> bytes:
+            is_idle.set()
             await_events(self, READABLE, STEP_TIMEOUT)
             if may_close.is_set():
                 may_close.clear()
@@ -359,6 +360,7 @@ def test_call_during_idle_close_is_executed_once(
         serving(listen_address, idle_timeout=3600) as (server, service, address),
         connect(address, timeout=STEP_TIMEOUT) as client,
     ):
+        assert is_idle.wait(STEP_TIMEOUT)
         for arg in earlier_calls:
             invoke(client, ECHO, arg)
         may_close.set()

@@ -1,0 +1,383 @@
+"""A server that stops loses no call: it names the last one, and clients resend the others."""
+
+import asyncio
+import contextlib
+import socket
+import threading
+from collections import Counter
+from itertools import count
+
+import pytest
+
+import rpcgen_py
+from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentError
+from rpcgen_py.runtime.protocol.client_core import ClientCore
+from rpcgen_py.runtime.transport.server.listeners import Listener
+from rpcgen_py.runtime.wire.goaway import pack_goaway
+from sunrpc_calc._generated.calc import CALC_V2AsyncClient, operands
+from tests.rpcgen_py.runtime.transport import callbacks, harness
+from tests.rpcgen_py.runtime.transport.harness import (
+    STEP_TIMEOUT,
+    TCP,
+    TLS,
+    fake_server,
+    in_thread,
+    invoke,
+    listen_address,
+    on_concurrent_servers,
+    on_loops,
+    raw_socket,
+    receive_call,
+    wait_until,
+)
+from tests.rpcgen_py.runtime.transport.service import (
+    ECHO,
+    HOLD,
+    SILENT,
+    AsyncService,
+    echo_of,
+    request,
+)
+from tests.rpcgen_py.runtime.transport.signing import Signing, SigningServer
+
+GAP = "one-way calls may not have run"
+
+
+def is_refusing(address):
+    try:
+        with raw_socket(address):
+            return False
+    except OSError:
+        return True
+
+
+def begin_stop(server, address, grace=STEP_TIMEOUT):
+    """Stop a server in another thread, and return once it listens no more."""
+    stopping = in_thread(lambda: server.stop(grace))
+    wait_until(lambda: is_refusing(address))
+    return stopping
+
+
+def read_to_end(sock):
+    data = b""
+    with contextlib.suppress(ConnectionResetError):
+        while piece := sock.recv(65536):
+            data += piece
+    return data
+
+
+@pytest.mark.parametrize(
+    ("transport", "size"), [("tcp", 0), ("tcp", 200_000), ("tls", 0), ("unix", 0)]
+)
+def test_rolling_restart_runs_each_call_once(serving, connect, transport, size, tmp_path):
+    def keep_calling():
+        while not is_over.is_set():
+            arguments = [b"%d " % next(numbers) + bytes(size) for _ in range(8)]
+            futures = [client.submit(ECHO, argument) for argument in arguments]
+            assert [future.result() for future in futures] == arguments
+            answered.extend(arguments)
+
+    def start(address):
+        server, service, address = stack.enter_context(serving(address))
+        services.append(service)
+        return server, address
+
+    numbers, answered, services, is_over = count(), [], [], threading.Event()
+    with contextlib.ExitStack() as stack:
+        (tmp_path / "b").mkdir()
+        servers = [start(listen_address(transport, path)) for path in (tmp_path, tmp_path / "b")]
+        client = stack.enter_context(connect(",".join(address for _, address in servers)))
+        caller = in_thread(keep_calling)
+        for server, address in servers:
+            goal = len(answered) + 16
+            wait_until(lambda goal=goal: len(answered) >= goal or caller.done())
+            server.stop()
+            start(address)
+        is_over.set()
+        caller.result(STEP_TIMEOUT)
+    assert Counter(seen for service in services for seen in service.seen) == Counter(answered)
+
+
+@pytest.mark.parametrize("at", [TCP, TLS])
+@pytest.mark.parametrize("grace", [STEP_TIMEOUT, 0])
+def test_calls_behind_a_slow_one_wait_for_the_next_server(serving, connect, at, grace):
+    with (
+        serving(at, max_queued=1) as (server, old, address),
+        connect(address, wait_for_ready=True) as client,
+    ):
+        slow = client.submit(HOLD, b"slow")
+        wait_until(lambda: old.held)
+        later = [client.submit(ECHO, b"%d" % number) for number in range(3)]
+        stopping = begin_stop(server, address, grace)
+        if grace:
+            old.release_all()
+        stopping.result(STEP_TIMEOUT)
+        with serving(address) as (_, new, _):
+            assert [future.result() for future in later] == [b"0", b"1", b"2"]
+            if grace:
+                assert slow.result() == b"slow"
+            else:
+                with pytest.raises(ConnectionLostError):
+                    slow.result()
+    assert sorted(old.seen + new.seen) == [b"0", b"1", b"2", b"slow"]
+
+
+@pytest.mark.parametrize("serving", ["threads deferred"], indirect=True)
+def test_call_over_a_unix_socket_does_not_cost_an_earlier_reply(serving, connect, tmp_path):
+    with (
+        serving(f"unix://{tmp_path}/s") as (server, old, first),
+        serving() as (_, new, second),
+        connect(f"{first},{second}") as client,
+    ):
+        slow = client.submit(HOLD, b"slow")
+        wait_until(lambda: old.held)
+        stopping = begin_stop(server, first)
+        later = [client.submit(ECHO, b"%d" % number) for number in range(20)]
+        old.release_all()
+        assert sorted(future.result() for future in [slow, *later]) == sorted(old.seen + new.seen)
+        stopping.result(STEP_TIMEOUT)
+
+
+@on_loops
+def test_other_calls_move_on_while_a_slow_one_runs(serving, connect):
+    with (
+        serving() as (server, old, first),
+        serving() as (_, new, second),
+        connect(f"{first},{second}") as client,
+    ):
+        slow = client.submit(HOLD, b"slow")
+        wait_until(lambda: old.held)
+        stopping = begin_stop(server, first)
+        wait_until(lambda: invoke(client, ECHO, b"quick") and new.seen)
+        old.release_all()
+        assert slow.result() == b"slow"
+        stopping.result(STEP_TIMEOUT)
+
+
+def refuse_second_call(sock):
+    """Read three calls, answer the first, and say that the others won't run."""
+    first, *_ = (receive_call(sock) for _ in range(3))
+    sock.sendall(echo_of(first) + pack_goaway(first[:4], has_finished=True, is_final=True))
+    sock.shutdown(socket.SHUT_WR)
+
+
+@contextlib.contextmanager
+def first_connection(serve):
+    """Run a server that lets `serve` handle one connection, and echoes on all later ones."""
+
+    def handle(sock):
+        if next(connections) == 0:
+            serve(sock)
+        else:
+            while True:
+                call = receive_call(sock)
+                seen.append(call[44:45])
+                sock.sendall(echo_of(call))
+
+    connections, seen = count(), []
+    with fake_server(handle) as address:
+        yield address, seen
+
+
+def test_refused_calls_keep_their_order_even_if_nobody_waits_for_them():
+    with (
+        first_connection(refuse_second_call) as (address, seen),
+        rpcgen_py.connect(address) as client,
+    ):
+        *_, last = [client.submit(ECHO, argument) for argument in (b"a", b"b", b"c")]
+        assert last.result() == b"c"
+    assert seen == [b"b", b"c"]
+
+
+def test_call_that_has_failed_is_not_resent_later():
+    with harness.serving() as (server, old, address), rpcgen_py.connect(address) as client:
+        client.submit(HOLD, b"slow")
+        wait_until(lambda: old.held)
+        refused = client.submit(ECHO, b"refused")
+        server.stop(0)
+        with pytest.raises(ConnectError):
+            refused.result()
+        with harness.serving(address) as (_, new, _):
+            invoke(client, ECHO, b"next")
+            with pytest.raises(NotSentError):
+                refused.result()
+    assert new.seen == [b"next"]
+
+
+def test_call_is_resent_only_once(connect):
+    def refuse(sock):
+        calls.append(receive_call(sock))
+        sock.sendall(pack_goaway(b"", has_finished=True, is_final=False))
+
+    calls = []
+    with fake_server(refuse) as address, connect(address) as client, pytest.raises(NotSentError):
+        invoke(client, ECHO)
+    assert len(calls) == 2
+
+
+def crash(sock):
+    for _ in range(3):
+        receive_call(sock)
+    sock.shutdown(socket.SHUT_WR)
+
+
+@pytest.mark.parametrize("serve", [refuse_second_call, crash])
+def test_batch_with_a_gap_is_not_confirmed(connect, serve):
+    with first_connection(serve) as (address, seen), connect(address) as client:
+        client.send(SILENT, b"a")
+        client.send(SILENT, b"b")
+        with pytest.raises(ConnectionLostError, match=GAP):
+            invoke(client, ECHO, b"c")
+        assert invoke(client, ECHO, b"d") == b"d"
+    assert seen == [b"d"]
+
+
+@pytest.mark.parametrize("serve", [refuse_second_call, crash])
+def test_sender_of_only_one_way_calls_learns_of_a_gap(connect, serve):
+    with first_connection(serve) as (address, seen), connect(address) as client:
+        with pytest.raises(ConnectionLostError, match=GAP):
+            wait_until(lambda: client.send(SILENT, b"a"))
+        assert invoke(client, ECHO, b"d") == b"d"
+    assert seen == [b"d"]
+
+
+@pytest.mark.parametrize("ending", ["stop", "idle", "drop after a reply"])
+def test_one_way_calls_that_have_run_raise_nothing(serving, connect, ending):
+    options = {"idle_timeout": 0.2} if ending == "idle" else {}
+    with serving(**options) as (server, old, address), connect(address) as client:
+        client.send(SILENT, b"a")
+        wait_until(lambda: old.seen)
+        if ending == "drop after a reply":
+            invoke(client, ECHO)
+            server.stop(0)
+        elif ending == "stop":
+            server.stop()
+        wait_until(lambda: not server.connections)
+        with contextlib.nullcontext() if ending == "idle" else serving(address):
+            assert invoke(client, ECHO, b"b") == b"b"
+
+
+def test_one_way_call_that_was_cut_off_is_reported(serving, connect):
+    with serving() as (server, old, address), connect(address) as client:
+        client.send(HOLD, b"a")
+        wait_until(lambda: old.held)
+        server.stop(0)
+        with serving(address) as (_, new, _), pytest.raises(ConnectionLostError, match=GAP):
+            invoke(client, ECHO)
+    assert not new.seen
+
+
+def test_one_way_call_of_on_connect_needs_no_confirmation(connect):
+    def hang_up(sock):
+        receive_call(sock)
+        sock.close()
+        is_closed.set()
+
+    is_closed = threading.Event()
+    with (
+        first_connection(hang_up) as (address, seen),
+        connect(address, on_connect=lambda client: client.send(SILENT, b"s")) as client,
+    ):
+        assert is_closed.wait(STEP_TIMEOUT)
+        assert invoke(client, ECHO, b"a") == b"a"
+    assert seen == [b"s", b"a"]
+
+
+@pytest.mark.parametrize(("at", "is_resent"), [(TCP, False), (TLS, True)])
+def test_protected_calls_trust_goaway_only_with_tls(serving, connect, at, is_resent):
+    with (
+        serving(at, flavors=[SigningServer()], max_queued=1) as (server, old, address),
+        connect(address, auth=Signing(), wait_for_ready=True) as client,
+    ):
+        slow = client.submit(HOLD, b"slow")
+        wait_until(lambda: old.held)
+        # Without GOAWAY, a reset can show that the last call was unread, but not the one before.
+        later, last = client.submit(ECHO, b"later"), client.submit(ECHO, b"last")
+        invoke_on_loop = getattr(client, "_loop", None)
+        if invoke_on_loop is not None:
+            invoke_on_loop.run(asyncio.sleep(0.01))  # so that both are sent
+        server.stop(0)
+        with serving(address, flavors=[SigningServer()]) as (_, new, _):
+            for future in slow, later, last:
+                with contextlib.suppress(ConnectionLostError):
+                    future.result()
+    assert (b"later" in new.seen) == is_resent
+
+
+@pytest.mark.parametrize("first_xid", [0, 0x7FFFFFFE, 0xFFFFFFFE])
+def test_order_of_calls_survives_wrapping_xids(first_xid):
+    core = ClientCore(first_xid=first_xid)
+    core.trusts_goaway = True
+    calls = [core.start_call(ECHO, ECHO.pack_args(b"")) for _ in range(4)]
+    goaway = pack_goaway(calls[1].xid.to_bytes(4), has_finished=False, is_final=False)
+    core.receive(goaway, 4, len(goaway))
+    assert [call.may_resend() for call in calls] == [False, False, True, True]
+
+
+@on_concurrent_servers
+def test_client_that_waits_for_each_reply_gets_no_other_record(serving):
+
+    with serving() as (server, service, address), raw_socket(address) as peer:
+        call = request(HOLD, b"x", xid=7)
+        peer.sendall(call)
+        wait_until(lambda: service.held)
+        stopping = begin_stop(server, address)
+        service.release_all()
+        stopping.result(STEP_TIMEOUT)
+        unfinished = bytes.fromhex("00000020 80000007 00000001 00000000 00000000 00000000 00000005")
+        assert read_to_end(peer) == echo_of(call[4:]) + unfinished + b"GOAWAY\1\1"
+
+
+@pytest.mark.parametrize("transport", ["tcp", "unix"])
+def test_connections_in_the_listen_queue_are_served(serving, transport, tmp_path, monkeypatch):
+    def connect_then_close(listener, **options):
+        for xid in range(len(peers), 5):
+            peers.append(stack.enter_context(raw_socket(address)))
+            peers[-1].sendall(request(ECHO, b"x", xid=xid))
+        return close(listener, **options)
+
+    peers, close = [], Listener.close
+    with (
+        serving(listen_address(transport, tmp_path)) as (server, _, address),
+        contextlib.ExitStack() as stack,
+    ):
+        monkeypatch.setattr(Listener, "close", connect_then_close)
+        server.stop()
+        assert harness.receive_xids(peers[0], 1) == [0]
+        assert [receive_call(peer)[-4:] for peer in peers[1:]] == [b"x\0\0\0"] * 4
+
+
+def test_callback_is_answered_during_a_stop():
+    class Doubling(callbacks.AsyncDoubling):
+        async def ADD(self, arg, context):
+            stopping.append(asyncio.create_task(server.stop(STEP_TIMEOUT)))
+            while not is_refusing(str(address)):  # noqa: ASYNC110 (the server sets no event)
+                await asyncio.sleep(0.005)
+            await asyncio.sleep(0.01)
+            return await super().ADD(arg, context)
+
+    async def main():
+        nonlocal server, address
+        async with rpcgen_py.AsyncServer() as server:
+            server.add(callbacks.AsyncCallingBack())
+            address = await server.listen(TCP)
+            async with await rpcgen_py.connect_async(address) as connection:
+                connection.serve(Doubling(), program=callbacks.CALLBACK_PROGRAM)
+                answer = await CALC_V2AsyncClient(connection).ADD(operands(4, 0))
+            await stopping[0]
+        return answer
+
+    server, address, stopping = None, None, []
+    assert harness.run("asyncio", main()) == callbacks.answer_CALC_OK(8)
+
+
+def test_next_event_loop_hears_of_no_gap():
+    async def send(connection):
+        await connection.send(SILENT, b"a")
+
+    with harness.serving(kind="asyncio", service=AsyncService()) as (_, service, address):
+        connection = asyncio.run(rpcgen_py.connect_async(address))
+        for _ in range(2):
+            asyncio.run(send(connection))
+        asyncio.run(connection.close())
+        wait_until(lambda: len(service.seen) == 2)
