@@ -109,6 +109,10 @@ static bool fail_tls(struct tls *tls)
     int reason = 0;
     const char *text = take_error(&reason);
     long verdict = tls->ssl ? SSL_get_verify_result(tls->ssl) : X509_V_OK;
+    if (verdict == X509_V_ERR_HOSTNAME_MISMATCH || verdict == X509_V_ERR_IP_ADDRESS_MISMATCH)
+        return fail(tls->failure, TLS_FAILED, "cannot trust the node's certificate: %s; its "
+                    "subjectAltName must list the node's host or tls_server_name",
+                    X509_verify_cert_error_string(verdict));
     if (verdict != X509_V_OK)
         return fail(tls->failure, TLS_FAILED, "cannot trust the node's certificate: %s; check "
                     "tls_ca and tls_server_name, or their KVCTL_ variables",
