@@ -107,7 +107,7 @@ def test_tls_ignores_the_final_dot_of_a_name(scene: Scene) -> None:
     address, tls = f"127.0.0.3:{tls_node(scene).port}", certificates(scene).client
     key = f"open/{scene.key}"
     scene.connect(address, tls=replace(tls, server_name="localhost.")).put(key, "v")
-    with fails(errors.TlsHandshakeError, "certificate"):
+    with fails(errors.TlsHandshakeError, "certificate.*subjectAltName"):
         scene.connect(address, tls=replace(tls, server_name="other.example.")).put(key, "wrong")
 
 

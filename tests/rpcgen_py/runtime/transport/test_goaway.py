@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import socket
 import threading
+import time
 from collections import Counter
 from itertools import count
+from unittest.mock import patch
 
 import pytest
 
@@ -13,8 +15,9 @@ import rpcgen_py
 from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentError
 from rpcgen_py.runtime.protocol.client_core import ClientCore
 from rpcgen_py.runtime.transport.server.listeners import Listener
-from rpcgen_py.runtime.wire.goaway import pack_goaway
-from sunrpc_calc._generated.calc import CALC_V2AsyncClient, operands
+from rpcgen_py.runtime.transport.server.stream import ServerStreamBase
+from rpcgen_py.runtime.wire.goaway import GOAWAY_SIZE, pack_goaway
+from sunrpc_calc._generated.calc import CALC_V2, CALC_V2AsyncClient, operands
 from tests.rpcgen_py.runtime.transport import callbacks, harness
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
@@ -193,7 +196,7 @@ def test_call_that_has_failed_is_not_resent_later():
     with harness.serving() as (server, old, address), rpcgen_py.connect(address) as client:
         client.submit(HOLD, b"slow")
         wait_until(lambda: old.held)
-        refused = client.submit(ECHO, b"refused")
+        refused, _dropped = client.submit(ECHO, b"refused"), client.submit(ECHO, b"dropped")
         server.stop(0)
         with pytest.raises(ConnectError):
             refused.result()
@@ -202,6 +205,20 @@ def test_call_that_has_failed_is_not_resent_later():
             with pytest.raises(NotSentError):
                 refused.result()
     assert new.seen == [b"next"]
+
+
+def test_forgotten_call_is_not_resent_after_its_timeout():
+    with (
+        first_connection(refuse_second_call) as (address, seen),
+        rpcgen_py.connect(address) as client,
+    ):
+        first = client.submit(ECHO, b"a")
+        client.submit(ECHO, b"b").pending.deadline = time.monotonic()
+        client.submit(ECHO, b"c")
+        first.result()
+        wait_until(lambda: not client._links.current.check())  # noqa: SLF001 (to read GOAWAY)
+        invoke(client, ECHO, b"d")
+    assert seen == [b"c", b"d"]
 
 
 def test_call_is_resent_only_once(connect):
@@ -345,6 +362,60 @@ def test_connections_in_the_listen_queue_are_served(serving, transport, tmp_path
         server.stop()
         assert harness.receive_xids(peers[0], 1) == [0]
         assert [receive_call(peer)[-4:] for peer in peers[1:]] == [b"x\0\0\0"] * 4
+
+
+def test_connection_closes_without_waiting_for_acknowledgements(serving):
+    """A client that knows no GOAWAY relies on the reset to learn that its next call was unread."""
+    with serving() as (server, _, address), raw_socket(address) as peer:
+        peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+        peer.sendall(request(ECHO, bytes(300)))
+        receive_call(peer)
+        lingered = []
+        with patch.object(ServerStreamBase, "_must_linger", recording(lingered)):
+            server.stop()
+    assert lingered == [False]
+
+
+def recording(answers, must_linger=ServerStreamBase._must_linger):  # noqa: SLF001
+    def record(*args, **options):
+        answers.append(must_linger(*args, **options))
+        return answers[-1]
+
+    return record
+
+
+def test_large_reply_survives_a_later_call(serving):
+    with serving(max_queued=1) as (server, service, address), raw_socket(address) as peer:
+        peer.sendall(request(HOLD, bytes(2_000_000)))
+        wait_until(lambda: service.held)
+        peer.sendall(request(ECHO, xid=2))
+        stopping = begin_stop(server, address)
+        service.release_all()
+        while len(reply := receive_call(peer)) == GOAWAY_SIZE:
+            pass
+        assert len(reply) > 2_000_000
+        stopping.result(STEP_TIMEOUT)
+
+
+def test_no_callback_follows_the_unfinished_record():
+    async def publish():
+        with contextlib.suppress(rpcgen_py.RpcError):
+            while True:
+                await handler.backchannels[0].send(ECHO, b"")
+                await asyncio.sleep(0)
+
+    with harness.new_server("uvloop" if "uvloop" in harness.LOOPS else "asyncio") as server:
+        server.add(handler := callbacks.AsyncCallingBack())
+        with raw_socket(str(server.listen(TCP))) as peer:
+            peer.sendall(ClientCore().encode(CALC_V2.SUBTRACT, bytes(16))[1])
+            receive_call(peer)
+            received, publishing = (
+                in_thread(lambda: read_to_end(peer)),
+                server.loop.submit(publish()),
+            )
+            server.stop()
+            publishing.result(STEP_TIMEOUT)
+            assert received.result(STEP_TIMEOUT)[-8:-2] == b"GOAWAY"
 
 
 def test_callback_is_answered_during_a_stop():
