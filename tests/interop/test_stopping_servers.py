@@ -14,13 +14,13 @@ from tests.interop.c_programs import Endpoint, call
 from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
     TCP,
+    begin_stop,
     in_thread,
     new_server,
     serving,
     wait_until,
 )
 from tests.rpcgen_py.runtime.transport.service import HOLD, PROGRAM, VERSION
-from tests.rpcgen_py.runtime.transport.test_goaway import begin_stop
 
 pytestmark = pytest.mark.slow
 

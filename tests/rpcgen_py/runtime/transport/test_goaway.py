@@ -23,9 +23,11 @@ from tests.rpcgen_py.runtime.transport.harness import (
     STEP_TIMEOUT,
     TCP,
     TLS,
+    begin_stop,
     fake_server,
     in_thread,
     invoke,
+    is_refusing,
     listen_address,
     on_concurrent_servers,
     on_loops,
@@ -44,21 +46,6 @@ from tests.rpcgen_py.runtime.transport.service import (
 from tests.rpcgen_py.runtime.transport.signing import Signing, SigningServer
 
 GAP = "one-way calls may not have run"
-
-
-def is_refusing(address):
-    try:
-        with raw_socket(address):
-            return False
-    except OSError:
-        return True
-
-
-def begin_stop(server, address, grace=STEP_TIMEOUT):
-    """Stop a server in another thread, and return once it listens no more."""
-    stopping = in_thread(lambda: server.stop(grace))
-    wait_until(lambda: is_refusing(address))
-    return stopping
 
 
 def read_to_end(sock):
