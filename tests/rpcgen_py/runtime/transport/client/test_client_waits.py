@@ -304,6 +304,9 @@ def test_client_survives_exception_at_any_step(
                 )
                 assert step >= steps, f"the exception at step {step} was lost"
                 break
+            if action == "send":  # nothing can confirm a one-way call on the closed link
+                with suppress(ConnectionLostError):
+                    invoke(client, ECHO)
             assert invoke(client, ECHO, b"%d" % step) == b"%d" % step
             other_call = in_thread(lambda: invoke(client, ECHO, b"x", timeout=5))
             assert other_call.result(STEP_TIMEOUT) == b"x"
