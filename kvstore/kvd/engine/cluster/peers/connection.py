@@ -153,7 +153,10 @@ class PeerConnection:
                 raise error_type(f"no reply in {seconds:.1f} s", server=self._address) from None
         finally:
             self._core.forget(pending)
-        return pending.get_result()
+        try:
+            return pending.get_result()
+        finally:
+            pending.error = None  # or its traceback forms a cycle that keeps this connection
 
     def start_call[Result](
         self,
