@@ -526,8 +526,12 @@ def test_peer_connections_and_snapshot_transfers_are_freed(tls: Cluster) -> None
         listener.settimeout(60)
         for _ in range(REPETITIONS):  # the others fail to start TLS
             listener.accept()[0].close()
+    others = [node for node in tls.nodes.values() if node is not follower]
+    newest = max(node.status().last_index for node in others)
     for _ in range(3):
         fill(other)
+    # The leader keeps its log for a follower that has only just fallen silent.
+    assert within(60, lambda: all(node.status().first_index > newest + 1 for node in others))
     (follower.directory / FULL).touch()
     follower.launch()
     assert follower.process.stderr is not None
