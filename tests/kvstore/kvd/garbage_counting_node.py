@@ -13,7 +13,6 @@ from collections import Counter, deque
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore.kvd.config import DEFAULT_SEGMENT_SIZE
 from kvstore.kvd.server import event_loop
 from kvstore.kvd.storage.vfs import OsVfs
 from tests.kvstore.kvd.kvd_with_settings import main
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
     from tests.kvstore.cluster import Kvd
 
 FULL = "full"
+SEGMENT_SIZE = 5 << 20
 LARGE_BYTES = "bytes in large values"
 PREFIX = "garbage: "
 
@@ -85,7 +85,7 @@ def print_garbage(*_: object) -> None:
 
 
 def free_bytes(self: OsVfs, directory: Path) -> int:
-    return DEFAULT_SEGMENT_SIZE // 2 if (directory / FULL).exists() else 1 << 40
+    return SEGMENT_SIZE + 1000 if (directory / FULL).exists() else 1 << 40
 
 
 if __name__ == "__main__":

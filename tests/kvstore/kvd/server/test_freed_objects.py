@@ -40,8 +40,9 @@ from tests.kvstore.kvd.api.etcd_compat.grpc_calls import (
 from tests.kvstore.kvd.api.etcd_compat.nodes import encode
 from tests.kvstore.kvd.api.http.http2_client import Http2Client
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
-from tests.kvstore.kvd.garbage_counting_node import FULL, count_objects
+from tests.kvstore.kvd.garbage_counting_node import FULL, SEGMENT_SIZE, count_objects
 from tests.kvstore.kvd.service.calls import arguments, header
+from tests.rpcgen_py.runtime.transport.harness import in_thread
 from tests.support.environment.certificates import authority
 from tests.support.environment.ports import free_ports
 from tests.support.processes.fork_server import FORKED_PYTHON
@@ -104,7 +105,7 @@ def plain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kvd]:
     """Yield a single node without TLS."""
     directory = tmp_path_factory.mktemp("plain")
     node = Kvd(directory / "data")
-    prepare(node, directory, segment_size=5 << 20)
+    prepare(node, directory, segment_size=SEGMENT_SIZE)
     with node.launched():
         node.wait_until_ready()
         fill(node)
@@ -117,7 +118,7 @@ def tls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("tls")
     cluster = Cluster(directory)
     for node in cluster.nodes.values():
-        prepare(node, directory, has_tls=True, segment_size=5 << 20, min_log_size=1 << 18)
+        prepare(node, directory, has_tls=True, segment_size=SEGMENT_SIZE, min_log_size=1 << 18)
     with cluster:
         fill(cluster.nodes[1])
         yield cluster
@@ -535,7 +536,8 @@ def test_peer_connections_and_snapshot_transfers_are_freed(tls: Cluster) -> None
     (follower.directory / FULL).touch()
     follower.launch()
     assert follower.process.stderr is not None
-    assert any("no space for a snapshot" in line for line in follower.process.stderr)
+    lines = follower.process.stderr
+    assert in_thread(lambda: any("no space for a snapshot" in line for line in lines)).result(60)
     (follower.directory / FULL).unlink()
     follower.wait_until_ready()
     revision = other.status_reply().header.revision
