@@ -1,15 +1,14 @@
-"""A worker that holds a lock, watches the keys below jobs/, and does each job that appears.
+"""A worker that does the jobs below jobs/todo/, oldest first, and waits for new ones.
 
     $ eval "$(kvctl cluster start)"
-    $ kvctl put jobs/1 "a mail to Ann"
+    $ kvctl put jobs/todo/1 "a mail to Ann"
     $ python3 worker.py
-    waiting for the lock
     waiting for jobs
-    jobs/1: a mail to Ann
+    jobs/todo/1: a mail to Ann
 
-It does new jobs as soon as you put them, until Ctrl-C. Start a second worker in another terminal:
-it waits for the lock, and takes over when the first one stops or dies. If a worker dies or loses
-the cluster during a job, that job is done again.
+It runs until Ctrl-C. Start more workers in other terminals, and they share the jobs. A worker
+claims jobs/todo/NAME by creating jobs/busy/NAME under its lease, so if it dies or loses the
+cluster, the claim expires and the job is done again.
 """
 
 import sys
@@ -18,6 +17,8 @@ from contextlib import suppress
 
 import kvstore
 
+TODO, BUSY = b"jobs/todo/", b"jobs/busy/"
+
 
 def do_job(job: kvstore.Item) -> None:
     """Print the job. Put your own work here."""
@@ -25,39 +26,53 @@ def do_job(job: kvstore.Item) -> None:
     print(line.decode(errors="backslashreplace"), flush=True)
 
 
-def do_jobs(store: kvstore.Store, held: kvstore.HeldLock) -> None:
-    """Do the jobs that exist, and each new one."""
-    with store.follow(prefix="jobs/") as events:
-        print("waiting for jobs", flush=True)
-        for event in events:
-            if event.kind != "put":
-                continue
-            held.check()  # raises if the lock is lost, for example after a network failure
-            job = event.item
-            do_job(job)
-            with suppress(kvstore.ConflictError):  # somebody has put another job there meanwhile
-                store.delete(job.key, if_revision=job.mod_revision)
+def claim_key(key: bytes) -> bytes:
+    """Return the key that claims a job. A claim counts as its own claim, so it is never run."""
+    return BUSY + key[len(TODO) :]
+
+
+def try_job(store: kvstore.Store, lease: kvstore.Lease, job: kvstore.Item) -> None:
+    """Claim a job, do it and delete it, unless another worker is faster."""
+    claim = claim_key(job.key)
+    txn = store.txn().when(job.key, mod_revision=job.mod_revision).when(claim, lease=0)
+    txn.then.put(claim, "", lease=lease)
+    if not (claimed := txn.commit()):
+        return
+    do_job(job)
+    txn = store.txn().when(job.key, mod_revision=job.mod_revision).when(claim, lease=lease)
+    txn.then.delete(job.key).delete(claim)
+    if not txn.commit():
+        # The job was queued again, so it stays. If the lease has expired instead, this raises.
+        store.delete(claim, if_revision=claimed.revision)
 
 
 def work(store: kvstore.Store) -> None:
-    """Do jobs while holding the lock. After an outage, wait for the lock again."""
-    while True:
-        print("waiting for the lock", flush=True)
-        with suppress(kvstore.LockLostError), store.lock("worker", ttl=10) as held:
-            try:
-                do_jobs(store, held)
-            except kvstore.KvError as error:
-                print(f"worker.py: {error}", file=sys.stderr)
-                time.sleep(1)
+    """Do jobs forever. Raises `KvError` after an outage, or if the lease is lost."""
+    # The watch begins before the keys are read, so that it misses no change.
+    with store.lease(ttl=10) as lease, store.watch(prefix="jobs/") as events:
+        print("waiting for jobs", flush=True)
+        items = {
+            item.key: item
+            for item in sorted(store.range(prefix="jobs/"), key=lambda item: item.mod_revision)
+        }
+        while True:
+            if job := next((items[key] for key in items if claim_key(key) not in items), None):
+                try_job(store, lease, job)  # whoever gets the job causes an event
+            for event in events.poll():
+                items.pop(event.key, None)  # a job that is queued again goes to the back
+                if event.kind == "put":
+                    items[event.key] = event.item
 
 
 def main() -> None:
-    """Work for the cluster that KVCTL_SERVER names."""
-    try:
-        with suppress(KeyboardInterrupt), kvstore.connect() as store:
-            work(store)
-    except kvstore.KvError as error:
-        sys.exit(f"worker.py: {error}")
+    """Work for the cluster that KVCTL_SERVER names, and start again after an error."""
+    with suppress(KeyboardInterrupt), kvstore.connect() as store:
+        while True:
+            try:
+                work(store)
+            except kvstore.KvError as error:
+                print(f"worker.py: {error}", file=sys.stderr)
+                time.sleep(1)
 
 
 if __name__ == "__main__":

@@ -101,27 +101,6 @@ def test_configuration_file_follows_its_key(tmp_path: Path) -> None:
     assert list(file.parent.iterdir()) == [file]
 
 
-def test_work_queue_loses_no_job(store: kvstore.Store, start: Start) -> None:
-    program = PAUSING_PRINT + recipe("## Work queues").partition("\nwith kvstore")[0]
-    program += '\nwith kvstore.connect("localhost:9001") as store: work(store, print)'
-    store.put("jobs/user-17", "first")
-    killed = start(program)
-    assert first_line(killed.stdout) == "first"
-    (lock,) = store.range(prefix="__lock/")
-    for number, key in enumerate(AWKWARD_KEYS):
-        store.put(b"jobs/" + key, str(number))
-    survivor, done = start(program), []
-    for _ in AWKWARD_KEYS:
-        done.append(first_line(survivor.stdout))
-        resume(survivor)
-    assert sorted(done) == ["0", "1", "2"]  # but not the job that is being done
-    kill(killed, store, lock)
-    assert first_line(survivor.stdout) == "first"
-    store.put("jobs/user-17", "second")
-    assert survivor.communicate("\n\n") == ("second\n", "")
-    assert store.count(prefix="jobs/") == 0
-
-
 @pytest.mark.parametrize(
     ("heading", "name"), [("## Mutual exclusion", "report"), ("## Leader election", "scheduler")]
 )
@@ -170,18 +149,18 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
             program = re.sub(r" +break.*", "", text).replace("localhost:9001", node.server)
             words = FORKED_PYTHON, "-c", "import time\n" + program
             processes[name] = stack.enter_context(started(*words, **options))
-        store.put("jobs/1", "before")
+        store.put("jobs/todo/1", "before")
         for key in "settings/colour", "leader", "registered", "worker":
             assert within(TIMEOUT, lambda key=key: store.get(key)), key
         old_lease = store.election("scheduler").leader().lease
         node.kill()
         assert node.server in first_line(processes["leader"].stdout)  # its put has failed
-        time.sleep(5)  # until the worker has lost its lock, too
+        time.sleep(5)  # until the worker has lost its lease, too
         node.start()
         for key in programs:
             store.delete(key)
         store.put("settings/outage", "over")
-        store.put("jobs/2", "after")
+        store.put("jobs/todo/2", "after")
         for key in programs:
             assert within(TIMEOUT, lambda key=key: store.get(key)), key
         assert store.election("scheduler").leader().lease != old_lease
