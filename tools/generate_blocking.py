@@ -13,10 +13,12 @@ from pathlib import Path
 PROJECT = Path(__file__).resolve().parent.parent
 CLIENT = Path("kvstore", "client")
 
-MODULES = ("leases", "locks", "store", "txn_and_watch")
+MODULES = ("leases", "locks", "store", "txn_and_watch", "view")
 """The modules to derive. The others, which use sockets and threads, are written by hand."""
 
 RULES = (
+    # what threads cannot do: these lines are dropped, with the lines that are indented below them
+    (r"(?m)^( *)(\S.*  # asyncio only|- `cancel_on_loss`.*)\n(\1 .*\n)*", ""),
     # Python
     (r"\basync (?=def|for|with)", ""),
     (r"\bawait ", ""),

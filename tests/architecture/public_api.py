@@ -125,6 +125,7 @@ class Examples:
             "path": self._directory / "file",
             "port": 1,
             "predicate": lambda: True,
+            "prefix": "k",
             "procedure": calc.CALC_V1.ADD,
             "revision": 1,
             "transport": "unix",
@@ -213,6 +214,9 @@ class Examples:
             held = await result_of(store.lock("l", ttl=60).acquire())
             self._stack.push_async_callback(lambda: result_of(held.release()))
             return held
+        if name.endswith("View"):
+            store = self.closing(connect(self._stack.enter_context(start_node()), timeout=60))
+            return await result_of(store.view(prefix="").start())
         store = self.closing(connect("127.0.0.1:1", timeout=0.01, local_cache="Cached" in name))
         makers: dict[str, Callable[[], Any]] = {
             "Election": lambda: store.election("e"),

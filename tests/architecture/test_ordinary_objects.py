@@ -30,8 +30,8 @@ SLOTTED = {
 """Patterns of classes whose objects have no `__dict__`."""
 
 NOT_CONSTRUCTED = {
-    r"(Async)?(Connection|Election|HeldLock|Lease|Lock|Txn|Watch)|.*Store|TxnBranch|CallFuture"
-    r"|.*LockContext|Message.*": "users get it from a function, and never call its constructor",
+    r"(Async)?(Connection|Election|HeldLock|Lease|Lock|Txn|View|Watch)|.*Store|TxnBranch"
+    r"|CallFuture|.*LockContext|Message.*": "users get it from a function, and never call its constructor",
     r"Registration|Kerberos.*": "its constructor needs rpcbind or gssapi",
 }
 """Patterns of classes whose example is turned into an object of a subclass, instead of built."""

@@ -16,10 +16,12 @@ from kvstore.client.results import Event
 from kvstore.errors import CompactedError, FutureRevisionError, ProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from kvstore.client.base.flow import Flow, Freshness
+    from kvstore.client.calls.call_queues import Deadline
     from kvstore.client.calls.call_runner import CallRunner
+    from kvstore.item import Item
 
 POLL_SECONDS: Final = 10.0
 """Seconds that a node waits for an event before it replies that there is none."""
@@ -117,12 +119,12 @@ class FollowCursor(WatchCursor):
     do this, it remembers each key with a hash of its item, but no values.
     """
 
-    def __init__(self, keys: kv.kv_key_range) -> None:
-        """Begin with the current values."""
+    def __init__(self, keys: kv.kv_key_range, known_items: Iterable[Item] = ()) -> None:
+        """Begin with the current values, as far as they differ from `known_items`."""
         super().__init__((keys,))
         self._first_page = self._next_page = reads.range_op(keys)
-        self._item_hashes: dict[bytes, int] = {}
-        self._unread_keys: set[bytes] = set()
+        self._item_hashes = {item.key: hash(item) for item in known_items}
+        self._unread_keys = set(self._item_hashes)
         self._open_revision = 0
         """The revision whose "complete" event is still pending, or 0."""
         self._cluster_id = 0
@@ -156,7 +158,7 @@ class FollowCursor(WatchCursor):
         self, runner: CallRunner, wait: float, timeout: float, *, may_share: bool
     ) -> Flow[tuple[Event, ...]]:
         if not self.revision:
-            return (yield from self._read(runner, timeout))
+            return (yield from self._read(runner, runner.deadline_in(timeout)))
         # The rest of the open revision may affect only other keys, in which case no event would
         # come. So do not wait for one before reporting that the revision is complete.
         wait = 0.0 if self._open_revision else wait
@@ -184,11 +186,14 @@ class FollowCursor(WatchCursor):
         self._next_page = self._first_page
         self._unread_keys = set(self._item_hashes)
 
-    def _read(self, runner: CallRunner, timeout: float) -> Flow[tuple[Event, ...]]:
+    def _read(self, runner: CallRunner, deadline: Deadline) -> Flow[tuple[Event, ...]]:
         """Read a page of the keys, and return events for what differs from the last report."""
-        page = yield from runner.run(reads.page(self._next_page, LINEARIZABLE), timeout)
+        page = yield from runner.run_until(reads.page(self._next_page, LINEARIZABLE), deadline)
         if self._next_page is self._first_page:
             self._cluster_id = runner.cluster_id
+        elif runner.cluster_id != self._cluster_id:
+            self._restart_reading()  # the earlier pages are from before a restore
+            return ()
         self._unread_keys.difference_update(item.key for item in page.items)
         events = [
             Event("put", item, previous=None)

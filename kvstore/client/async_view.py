@@ -1,0 +1,276 @@
+"""Live views of the asyncio client.
+
+`AsyncView` is the mapping that users read. Its `_Follower` polls in the background, with a cursor
+that holds the keys (see `view_cursor`).
+"""
+
+from collections.abc import Callable, Generator, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from typing import Any, Self, overload
+
+from _sunrpc_stdlib.forks import ForkAware, notice_fork, run_in_child
+from _sunrpc_stdlib.guards.callbacks import checked_callback
+from _sunrpc_stdlib.guards.unentered import Unentered
+from kvstore._generated import kv
+from kvstore.client.async_txn_and_watch import AsyncWatch
+from kvstore.client.base.validation import as_bytes
+from kvstore.client.calls.call_runner import clock
+from kvstore.client.calls.outages import NO_RETRY
+from kvstore.client.calls.view_cursor import MAX_SILENCE, VIEW_POLL_SECONDS, KeyCopy, ViewCursor
+from kvstore.client.drivers.async_driver import AsyncFlowDriver, AsyncWorker, call_back
+from kvstore.client.results import Event
+from kvstore.errors import KvError, StoreClosedError
+from kvstore.item import Item, quote_key
+from rpcgen_py import rate_limited_logger
+
+log = rate_limited_logger("kvstore.client")
+
+type OnChange = Callable[[tuple[Event, ...]], object]
+
+_USAGE = "write `async with store.view(...) as view:`, or `view = await store.view(...).start()`"
+
+
+class AsyncView(Unentered, Mapping[bytes, Item]):
+    """A read-only mapping from keys to items that follows the store. Created by `AsyncStore.view`.
+
+    Look up whole keys, including the prefix, as `str` or `bytes`. Each read sees whole
+    transactions, and never an older revision than the read before. Iteration, `keys`, `values` and
+    `items` copy the keys of one revision, in key order, so use `dict(view.items())` to read several
+    keys that belong together.
+
+    A read raises the `KvError` with which the cluster rejects the view, for as long as it does. It
+    raises `StoreClosedError` once the store was closed, and RuntimeError unless the view is open.
+    """
+
+    def __init__(
+        self,
+        driver: AsyncFlowDriver,
+        keys: kv.kv_key_range,
+        timeout: float,
+        on_change: OnChange | None,
+    ) -> None:
+        if on_change is not None:
+            is_awaited = AsyncWorker.awaits_callback
+            on_change = checked_callback("on_change", on_change, is_awaited=is_awaited)
+        self._prefix = keys.key
+        self._has_warned = False
+        self._follower = _Follower(driver, keys, timeout, on_change)
+        super().__init__("a view", _USAGE)
+
+    def __repr__(self) -> str:
+        """Show the prefix, but no values, which may be secret."""
+        return f"<{type(self).__name__} prefix={quote_key(self._prefix)}>"
+
+    @property
+    def revision(self) -> int:
+        """The revision of the store that the view shows. A restore can lower it."""
+        return self._follower.current_copy().version.revision
+
+    @property
+    def is_connected(self) -> bool:
+        """True if a node has confirmed in the last 3 seconds that the view is current."""
+        return self._follower.is_connected
+
+    @overload
+    def get(self, key: str | bytes, /) -> Item | None: ...
+    @overload
+    def get[T](self, key: str | bytes, /, default: T) -> Item | T: ...
+    def get(self, key: str | bytes, /, default: object = None) -> object:
+        """Return the item of `key`, or `default` if it does not exist."""
+        if key.__class__ is str:  # as `as_bytes` does, whose call would take a third of the time
+            key = key.encode("utf-8", "surrogateescape")
+        elif key.__class__ is not bytes:
+            key = as_bytes("key", key)
+        item = self._follower.current_copy().get(key)
+        if item is None and not (key.startswith(self._prefix) or self._has_warned):
+            self._has_warned = True
+            log.warning("%r cannot have the key %s; include the prefix", self, quote_key(key))
+        return default if item is None else item
+
+    def __getitem__(self, key: str | bytes) -> Item:
+        """Return the item of `key`. Raises KeyError if it does not exist."""
+        if (item := self.get(key)) is None:
+            raise KeyError(key)
+        return item
+
+    def __contains__(self, key: Any) -> bool:
+        """Return whether `key` exists."""
+        return self.get(key) is not None
+
+    def __len__(self) -> int:
+        """Return the number of keys."""
+        return self._follower.current_copy().version.size
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the keys of the current revision."""
+        return iter(self.keys())
+
+    def keys(self) -> KeysView[bytes]:
+        """Return the keys of the current revision. Later changes do not affect the result."""
+        return self._follower.current_copy().snapshot().keys()
+
+    def values(self) -> ValuesView[Item]:
+        """Return the items of the current revision. Later changes do not affect the result."""
+        return self._follower.current_copy().snapshot().values()
+
+    def items(self) -> ItemsView[bytes, Item]:
+        """Return the keys and items of the current revision, as `values` does."""
+        return self._follower.current_copy().snapshot().items()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Open the view, as `start` does."""
+        return self.start().__await__()
+
+    async def start(self) -> Self:
+        """Open the view without a block, and return it. It follows until it or the store closes.
+
+        Raises `KvError` if the keys cannot be read within the store's timeout.
+        """
+        self._mark_used()
+        await self._follower.start()
+        return self
+
+    def close(self) -> None:
+        """Stop following. A running `on_change` continues, and can still read the view."""
+        self._mark_used()
+        self._follower.close()
+
+    async def __aenter__(self) -> Self:
+        return await self.start()
+
+    async def __aexit__(self, *_error: object) -> None:
+        """Close the view, and wait up to the store's timeout for a running `on_change`."""
+        self.close()
+        await self._follower.join()
+
+
+class _Follower(ForkAware):
+    """The part of a view that runs in the background, and knows whether its keys may be read."""
+
+    pickle_error = AsyncFlowDriver.pickle_error
+
+    def __init__(
+        self,
+        driver: AsyncFlowDriver,
+        keys: kv.kv_key_range,
+        timeout: float,
+        on_change: OnChange | None,
+    ) -> None:
+        self._driver = driver
+        self._keys = keys
+        self._timeout = timeout
+        self._on_change = on_change
+        self._cursor = ViewCursor(keys)
+        self._watch: AsyncWatch | None = None
+        self._worker: AsyncWorker | None = None
+        self._close_count = driver.close_count
+        self._stop_reason = f"was never entered; {_USAGE}"
+        """The end of the error message for a read, or "" while the view is open."""
+        self._is_inherited = False
+        """True from a fork until this process has a worker."""
+        super().__init__()
+
+    def current_copy(self) -> KeyCopy:
+        """Return the keys for a read. Raises an error if they are no longer kept current."""
+        notice_fork()
+        if self._is_inherited:
+            self._resume()
+        cursor = self._cursor
+        if self._stop_reason or self._close_count != self._driver.close_count:
+            self._check_closed_read()
+        elif cursor.error is not None:
+            raise copy(cursor.error)  # each `raise` would add to the traceback of a shared one
+        return cursor.copy
+
+    def _check_closed_read(self) -> None:
+        if self._worker is not None and self._worker.is_caller:
+            return  # let `on_change` finish
+        if self._stop_reason:
+            raise RuntimeError(f"this view {self._stop_reason}")
+        raise StoreClosedError("the store of this view was closed; keep it open while you read")
+
+    @property
+    def _is_open(self) -> bool:
+        return not self._stop_reason and self._close_count == self._driver.close_count
+
+    @property
+    def is_connected(self) -> bool:
+        with suppress(KvError, RuntimeError):
+            self.current_copy()
+            return self._is_open and clock() < self._cursor.confirmation_time + MAX_SILENCE
+        return False
+
+    async def start(self) -> None:
+        notice_fork()
+        if self._is_open:
+            raise RuntimeError("this view is open already; call store.view for another one")
+        close_count, cursor = self._driver.close_count, ViewCursor(self._keys)
+        await self._driver.drive(cursor.start(self._driver.runner, self._timeout))
+        self._cursor, self._close_count, self._stop_reason = cursor, close_count, ""
+        self._is_inherited = False
+        try:
+            self._worker = AsyncWorker(partial(self._follow, cursor))
+        except BaseException:  # such as Ctrl-C, or too many threads
+            self.close()
+            raise
+
+    async def _follow(self, cursor: ViewCursor | None = None) -> None:
+        """Poll until the view ends or gets another cursor. Without one, continue the parent's."""
+        if cursor is None:
+            cursor = self._cursor = ViewCursor(self._keys, self._cursor)
+        watch = self._watch = AsyncWatch(self._driver, cursor, self._timeout, NO_RETRY)
+        try:
+            while self._is_open and self._cursor is cursor:
+                if cursor.copy.version.unreported_events:
+                    await self._report(cursor.copy.version.unreported_events)
+                    cursor.copy.version.unreported_events = ()
+                else:
+                    with suppress(StoreClosedError):
+                        await watch._poll(  # noqa: SLF001 (`poll` would reopen a closed store)
+                            VIEW_POLL_SECONDS, NO_RETRY, self._close_count, may_share=False
+                        )
+        except BaseException as error:
+            if self._is_open and self._cursor is cursor and not self._is_inherited:
+                self._stop_reason = f"was stopped by {error!r}; open it again"
+                self._stop_reason += " in this event loop, or use kvstore.connect"  # asyncio only
+            raise
+
+    async def _report(self, events: tuple[Event, ...]) -> None:
+        if self._on_change is not None:
+            try:
+                await call_back(self._on_change, events)
+            except Exception:
+                log.exception("on_change failed")
+
+    def after_fork(self) -> None:
+        """Replace the worker, which does not exist in the child."""
+        self._worker = self._watch = None
+        self._is_inherited = self._is_open
+        if self._is_inherited:
+            run_in_child(self._try_to_resume)
+
+    def _try_to_resume(self) -> None:
+        with suppress(RuntimeError):  # the next read tries again
+            self._resume()
+
+    def _resume(self) -> None:
+        """Start a worker in a forked child. With asyncio, that needs a running event loop."""
+        is_inherited, self._is_inherited = self._is_inherited, False  # only one thread gets True
+        if is_inherited and self._is_open:
+            try:
+                self._worker = AsyncWorker(self._follow)
+            except RuntimeError as error:
+                self._is_inherited = True
+                raise RuntimeError(f"this view cannot follow after the fork: {error}") from None
+
+    def close(self) -> None:
+        notice_fork()
+        self._stop_reason = "is closed; read it inside its block"
+        if (watch := self._watch) is not None:
+            watch.close()
+
+    async def join(self) -> None:
+        if self._worker is not None:
+            await self._worker.join(self._timeout)
