@@ -79,7 +79,8 @@ def digits_in(numbers: range, expected: str) -> Callable[[str], int]:
     """Return a function that accepts one of `numbers` without a unit. `expected` describes them."""
 
     def parse(text: str) -> int:
-        if not (text.isascii() and text.isdecimal() and len(text) <= 20 and int(text) in numbers):
+        digits = text[1:] if numbers.start < 0 and text.startswith(("-", "+")) else text
+        if not (text.isascii() and digits.isdecimal() and len(text) <= 20 and int(text) in numbers):
             raise ArgumentTypeError(f"{text!r} is not {expected}")
         return int(text)
 

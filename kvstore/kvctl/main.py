@@ -29,6 +29,7 @@ _COMMANDS_BY_HEADING: Final = {
             "keys",
             aliases=("delete", "rm"),
         ),
+        "incr": Subcommand("add to the number in a key, and print the result", "keys"),
         "ls": Subcommand("list one level of keys, like files in a directory", "keys"),
         "history": Subcommand("print the retained history of a key", "keys"),
         "ttl": Subcommand("print the seconds until a key expires", "locks"),

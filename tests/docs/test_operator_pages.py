@@ -205,7 +205,7 @@ with kvstore.connect("host1:9001,host2:9001,host3:9001", tls=tls, timeout=30) as
 def test_upgrade_without_downtime(hosts: ServiceHosts) -> None:
     text = section(page("systemd"), "## Upgrade without downtime")
     (old,) = (step for step in steps(INSTALL) if "pip install" in step.command)
-    new = old._replace(command=old.command.replace("0.1.0", "0.2.0"))
+    new = old._replace(command=old.command.replace("0.2.0", "0.3.0"))
     check, *upgrade = steps(section(text, "### Upgrade a node"))
     upgrade = [new, *upgrade]
     downgrade = [old, *steps(section(text, "### Roll back"))]

@@ -78,6 +78,10 @@ def delete(keys: kv.kv_key_range = EVERYTHING, flags: int = 0) -> Change:
     return commands.command_change_COMMAND_DELETE(deletion=delete_op(keys, flags))
 
 
+def increment(key: bytes, by: int = 1) -> Change:
+    return commands.command_change_COMMAND_INCREMENT(kv.kv_increment_op(key, by))
+
+
 OPERATIONS: dict[type, Callable[..., kv.kv_operation]] = {
     kv.kv_put_op: kv.kv_operation_KV_OPERATION_PUT,
     kv.kv_delete_op: kv.kv_operation_KV_OPERATION_DELETE,

@@ -63,6 +63,9 @@ SESSION_WRITES = [
     # The second write acknowledges the first, and leaves a head without a receipt.
     _call("KV_PUT", (0xD4, 3, 1, 1), b"team", put=put_op(b"plain", b"team's")),
     _call("KV_PUT", (0xD4, 3, 3, 2), b"team", put=put_op(b"plain", b"team's second")),
+    # The receipt of an increment has the value that it found, also if that is no number.
+    _call("KV_INCREMENT", (0xE5, 3, 1, 1), increment=kv.kv_increment_op(b"counter", -5)),
+    _call("KV_INCREMENT", (0xE5, 3, 2, 1), increment=kv.kv_increment_op(b"plain", 1)),
 ]
 
 OTHER_WRITES = [
@@ -170,7 +173,11 @@ def write_files(directory: Path) -> None:
         asyncio.run(_forget_sessions(EtcdClient(etcd.options)))
         writes = FORGOTTEN, *SESSION_WRITES, *OTHER_WRITES
         codes = [answer(node, *call)["code"] for call in writes]
-        assert [code for code in codes if code] == [kv.KV_SESSION_UNKNOWN, kv.KV_NOT_FOUND], codes
+        assert [code for code in codes if code] == [
+            kv.KV_SESSION_UNKNOWN,
+            kv.KV_NOT_FOUND,
+            kv.KV_INVALID,
+        ], codes
         asyncio.run(_seal(EtcdClient(etcd.options)))
         changes = asyncio.run(_read_changes(EtcdClient(etcd.options)))
         _write_lines(directory / "changes.jsonl", changes)

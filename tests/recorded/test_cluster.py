@@ -14,7 +14,7 @@ from tests.support.environment.network_namespaces import command
 
 pytestmark = pytest.mark.slow
 LATER_RELEASE = [sys.executable, "-m", "tests.kvstore.kvd.later_release"]
-"""The kvd of a simulated future release, which supports feature level 2."""
+"""The kvd of a simulated future release, which supports the next feature level."""
 
 
 @for_each_version

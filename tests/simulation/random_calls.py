@@ -37,6 +37,7 @@ _KEYS = (b"A", b"a", b"a\0", b"ab", b"b", b"b\xff")
 _QUEUE = make.prefix(lock_key_prefix(b"x"))
 _FILTERS = ("min_create_revision", "max_create_revision", "min_mod_revision", "max_mod_revision")
 _VALUES = (b"", b"1", b"2", b"3", bytes(300), bytes(600))
+_AMOUNTS = (1, 1, -1, 0, (1 << 63) - 2, -(1 << 63))
 # Lease ids of three kinds: ordinary, ending with their last key, and negative as signed integers.
 _LEASE_OFFSETS = (0, 0, 0, LEASE_OF_KEYS, LEASE_OF_KEYS, 1 << 63)
 _RELATIONS = (kv.KV_EQUAL, kv.KV_NOT_EQUAL, kv.KV_LESS, kv.KV_GREATER)
@@ -55,6 +56,7 @@ class RandomCalls:
             lambda: commands.command_change_COMMAND_PUT(self._put()): 6,
             lambda: commands.command_change_COMMAND_DELETE(self._delete()): 1,
             self._txn: 6,
+            lambda: make.increment(rng.choice(self._keys), rng.choice(_AMOUNTS)): 2,
             self._grant: 1,
             lambda: make.revoke(self._lease()): 0.5,
             lambda: make.keepalive(self._lease()): 0.5,

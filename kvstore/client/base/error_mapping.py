@@ -15,6 +15,7 @@ from rpcgen_py.errors import (
     GarbageArgumentsError,
     HttpReplyError,
     NotSentError,
+    ProcedureUnavailableError,
     ReplyError,
     ReplyTimeout,
     RpcError,
@@ -118,7 +119,11 @@ def check_reply(reply: Any) -> Any:
 
 def map_rpc_error(failure: RpcError | XdrError, address: str, *, is_write: bool) -> KvError:
     """Return the `KvError` for a failed call. `is_write` is true if the call can change data."""
-    error = _convert(failure, address)
+    if isinstance(failure, ProcedureUnavailableError):  # only a node has our program's number
+        text = f"{address}: this node is too old for the call; upgrade all members first"
+        error: KvError = errors.UnsupportedError(text, code=kv.KV_UNSUPPORTED)
+    else:
+        error = _convert(failure, address)
     error.may_have_executed = is_write and getattr(failure, "executed", "unknown") != "no"
     error.server = address
     return error

@@ -9,7 +9,7 @@ _ADVICE: Final = {
     "write put(key, value), with ttl= to let it expire, or if_revision=0 for nx=True": (
         "expire set setex"
     ),
-    "write update(key, lambda old: str(int(old or 0) + 1))": "Counter decr incr incrby",
+    "write increment(key, by=1), where by may be negative": "Counter decr decrby incr incrby",
     "write put(key, value, if_revision=0), which raises ConflictError if the key exists": (
         "create put_if_not_exists setnx"
     ),

@@ -38,6 +38,8 @@ COMMAND_CLOCK: typing.Final[int] = 9
 COMMAND_ALARM: typing.Final[int] = 10
 COMMAND_FEATURE_LEVEL: typing.Final[int] = 11
 COMMAND_TIME: typing.Final[int] = 12
+# Feature level 2.
+COMMAND_INCREMENT: typing.Final[int] = 13
 COMMAND_EXPIRIES_MAX: typing.Final[int] = 4096
 # The command was rejected.
 RESULT_REFUSED: typing.Final[int] = 0
@@ -329,6 +331,11 @@ class command_change_COMMAND_TIME(msgspec.Struct, frozen=True, gc=False):
     second: int
 
 
+class command_change_COMMAND_INCREMENT(msgspec.Struct, frozen=True, gc=False):
+    kind: typing.ClassVar[int] = 13
+    increment: _kv.kv_increment_op
+
+
 command_change: typing.TypeAlias = (
     command_change_COMMAND_PUT
     | command_change_COMMAND_DELETE
@@ -342,6 +349,7 @@ command_change: typing.TypeAlias = (
     | command_change_COMMAND_ALARM
     | command_change_COMMAND_FEATURE_LEVEL
     | command_change_COMMAND_TIME
+    | command_change_COMMAND_INCREMENT
 )
 
 
@@ -480,6 +488,8 @@ class command(msgspec.Struct, frozen=True, gc=False):
                 out.append(_pack_I(arm.level))
             elif kind is command_change_COMMAND_TIME:
                 out.append(_pack_I(arm.second))
+            elif kind is command_change_COMMAND_INCREMENT:
+                out.append(_kv.pack_kv_increment_op(arm.increment, limit))
             else:
                 raise ValueError
             return b"".join(out)
@@ -521,6 +531,11 @@ class command_txn_done(msgspec.Struct, frozen=True, gc=False):
     def __post_init__(self) -> None:
         if self.results.__class__ is not tuple:
             _rt.convert_field(self, "results", _rt.to_tuple)
+
+
+class command_increment_done(msgspec.Struct, frozen=True, gc=False):
+    revision: int
+    value: int
 
 
 class command_lease_revoked(msgspec.Struct, frozen=True, gc=False):
@@ -585,6 +600,11 @@ class command_result_COMMAND_LEASE_KEEPALIVE(msgspec.Struct, frozen=True, gc=Fal
     kept: command_lease_kept
 
 
+class command_result_COMMAND_INCREMENT(msgspec.Struct, frozen=True, gc=False):
+    kind: typing.ClassVar[int] = 13
+    increment: command_increment_done
+
+
 # The result of a client's command, tagged with the command's kind.
 command_result: typing.TypeAlias = (
     command_result_RESULT_REFUSED
@@ -595,6 +615,7 @@ command_result: typing.TypeAlias = (
     | command_result_COMMAND_LEASE_GRANT
     | command_result_COMMAND_LEASE_REVOKE
     | command_result_COMMAND_LEASE_KEEPALIVE
+    | command_result_COMMAND_INCREMENT
 )
 
 # Runs of words that codecs handle at once, named after a `struct` format.
@@ -610,6 +631,7 @@ _pack_I_ns_8192 = _rt.Packers("I", "s", "", 8192)
 _pack_I_ns_I = _rt.Packers("I", "s", "I")
 _pack_Q = struct.Struct(">Q").pack
 _pack_QI = struct.Struct(">QI").pack
+_pack_Qq = struct.Struct(">Qq").pack
 _pack_i = struct.Struct(">i").pack
 _pack_iI_ns_iQ_1024 = _rt.Packers("iI", "s", "iQ", 1024)
 _pack_iQ3xbI_ns_1024 = _rt.Packers("iQ3x?I", "s", "", 1024)
@@ -621,6 +643,7 @@ _unpack_7QI_text_I = _rt.text_unpackers("7QI{}I")
 _unpack_I = struct.Struct(">I").unpack_from
 _unpack_Q = struct.Struct(">Q").unpack_from
 _unpack_QI = struct.Struct(">QI").unpack_from
+_unpack_Qq = struct.Struct(">Qq").unpack_from
 _unpack_i = struct.Struct(">i").unpack_from
 _unpack_iI = struct.Struct(">iI").unpack_from
 _unpack_iQ = struct.Struct(">iQ").unpack_from
@@ -906,6 +929,9 @@ def unpack_command(
             (second,) = _unpack_I(data, at)
             change = command_change_COMMAND_TIME(second)
             at += 4
+        elif kind == 13:
+            increment, at = _kv.unpack_kv_increment_op(data, at, end, limit)
+            change = command_change_COMMAND_INCREMENT(increment)
         else:
             raise ValueError
         if at > end:
@@ -991,6 +1017,9 @@ def pack_command_result(value: command_result, limit: int = _rt.DEFAULT_LIMIT) -
         if kind is command_result_COMMAND_LEASE_KEEPALIVE:
             kept = arm.kept
             return head + _pack_Q(kept.ttl_ms)
+        if kind is command_result_COMMAND_INCREMENT:
+            increment = arm.increment
+            return head + _pack_Qq(increment.revision, increment.value)
         raise ValueError
     except _rt.FAULTS as fault:
         raise _rt.explain_pack(_types, "command_result", value, limit, fault) from None
@@ -1063,6 +1092,10 @@ def unpack_command_result(
             (ttl_ms2,) = _unpack_Q(data, at + 4)
             result = command_result_COMMAND_LEASE_KEEPALIVE(command_lease_kept(ttl_ms2))
             at += 12
+        elif kind == 13:
+            revision5, value2 = _unpack_Qq(data, at + 4)
+            result = command_result_COMMAND_INCREMENT(command_increment_done(revision5, value2))
+            at += 20
         else:
             raise ValueError
         if at > end:
@@ -1124,6 +1157,7 @@ def _types() -> _rt.Description:
             _t.arm(10, alarm=_t.Ref("command", "command_alarm")),
             _t.arm(11, level=_t.UINT),
             _t.arm(12, second=_t.UINT),
+            _t.arm(13, increment=_t.Ref("kv", "kv_increment_op")),
         ),
         _t.struct(
             "command",
@@ -1146,6 +1180,7 @@ def _types() -> _rt.Description:
             succeeded=_t.Bool(),
             results=_t.Array(_t.Ref("kv", "kv_operation_result"), 128),
         ),
+        _t.struct("command_increment_done", revision=_t.UHYPER, value=_t.HYPER),
         _t.struct("command_lease_revoked", revision=_t.UHYPER, count=_t.UHYPER),
         _t.struct("command_lease_granted", lease=_t.UHYPER, ttl_ms=_t.UHYPER),
         _t.struct("command_lease_kept", ttl_ms=_t.UHYPER),
@@ -1163,6 +1198,7 @@ def _types() -> _rt.Description:
             _t.arm(5, granted=_t.Ref("command", "command_lease_granted")),
             _t.arm(6, revoked=_t.Ref("command", "command_lease_revoked")),
             _t.arm(7, kept=_t.Ref("command", "command_lease_kept")),
+            _t.arm(13, increment=_t.Ref("command", "command_increment_done")),
         ),
     )
     return "command", types, (_kv._types,)

@@ -86,12 +86,12 @@ def leadership_moving_error() -> NodeError:
 def feature_level_error(required_level: int, cluster_level: int, *, may_rise: bool) -> NodeError:
     """Return the error for a change that older members do not support.
 
-    If the cluster's level `may_rise` in a moment, clients repeat the call.
+    If the level `may_rise`, because no running member is known to be older, clients retry.
     """
     return NodeError(
         kv.KV_BUSY if may_rise else kv.KV_UNSUPPORTED,
-        f"this change needs feature level {required_level}, but the cluster uses {cluster_level}: "
-        "update and start all members first",
+        f"this change needs feature level {required_level}, but the cluster uses {cluster_level}; "
+        "upgrade and start all members first",
     )
 
 

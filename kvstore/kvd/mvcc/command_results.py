@@ -72,6 +72,9 @@ DeleteDone = commands.command_delete_done
 TxnDone = commands.command_txn_done
 """The result of a transaction. `revision` is 0 if nothing was changed."""
 
+IncrementDone = commands.command_increment_done
+"""The result of an increment, with the new value."""
+
 LeaseGranted = commands.command_lease_granted
 """The result of a lease grant. `ttl_ms` may be longer than requested."""
 
@@ -93,6 +96,7 @@ CommandResult = (
     PutDone
     | DeleteDone
     | TxnDone
+    | IncrementDone
     | ErrorResult
     | CompactDone
     | LeaseGranted
@@ -112,6 +116,8 @@ def to_record(result: CommandResult) -> commands.command_result:  # noqa: C901, 
             record = commands.command_result_COMMAND_DELETE(result)
         case TxnDone():
             record = commands.command_result_COMMAND_TXN(result)
+        case IncrementDone():
+            record = commands.command_result_COMMAND_INCREMENT(result)
         case ErrorResult():
             record = commands.command_result_RESULT_REFUSED(result)
         case CompactDone():
@@ -162,7 +168,8 @@ def items_of(result: CommandResult) -> Iterable[kv.kv_item]:
         case TxnDone(results=results):
             return chain.from_iterable(map(items_in, results))
         case (
-            ErrorResult()
+            IncrementDone()
+            | ErrorResult()
             | CompactDone()
             | LeaseGranted()
             | LeaseRevoked()

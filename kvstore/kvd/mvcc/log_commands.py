@@ -199,6 +199,7 @@ KeyChange = (
     commands.command_change_COMMAND_PUT
     | commands.command_change_COMMAND_DELETE
     | commands.command_change_COMMAND_TXN
+    | commands.command_change_COMMAND_INCREMENT
 )
 """The changes that name keys. `VersionedStore` applies them, and `StateMachine` all others."""
 
@@ -277,6 +278,15 @@ _add(
     )
 )
 _add(KeyKind(commands.command_change_COMMAND_TXN, level=1, as_txn=lambda change: change.txn))
+_add(
+    KeyKind(
+        commands.command_change_COMMAND_INCREMENT,
+        level=2,
+        as_txn=lambda change: _txn_of(
+            kv.kv_operation_KV_OPERATION_PUT(kv.kv_put_op(change.increment.key, b"", 0, 0))
+        ),
+    )
+)
 _add(
     OtherKind(
         commands.command_change_COMMAND_COMPACT,

@@ -17,6 +17,7 @@ from kvstore.kvd.mvcc.command_results import (
     LEASE_KEYS_MAX,
     CommandResult,
     DeleteDone,
+    IncrementDone,
     PutDone,
     RequestError,
     TxnDone,
@@ -24,6 +25,7 @@ from kvstore.kvd.mvcc.command_results import (
     items_size,
 )
 from kvstore.kvd.mvcc.compares import check_compare, holds_for
+from kvstore.kvd.mvcc.counters import incremented
 from kvstore.kvd.mvcc.garbage_collector import GarbageCollector
 from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY, Bounds, Keyspace, bounds, covers, newest_of
 from kvstore.kvd.mvcc.leases import LeasedKey, Leases, unknown_lease_error
@@ -234,6 +236,8 @@ class VersionedStore:
                 branch = txn.success if succeeded else txn.failure
                 results = perform(branch, batch, self.revision, self.compacted_revision)
                 return TxnDone(revision if batch.items else 0, self.revision, succeeded, results)
+            case commands.command_change_COMMAND_INCREMENT(increment=increment):
+                return IncrementDone(revision, batch.increment(increment))
             case _:
                 assert_never(change)
 
@@ -400,6 +404,14 @@ class WriteBatch(msgspec.Struct, eq=False):
             )
         self._append(old, _next_item(old, op.key, value, self.revision, lease))
         return old
+
+    def increment(self, op: kv.kv_increment_op) -> int:
+        """Add to a counter, and return its new value. Raises `RequestError` (KV_INVALID)."""
+        old = self.space.newest(op.key)
+        value, lease = (b"0", 0) if old is None else (old.value, old.lease)
+        total = incremented(op, value)
+        self._append(old, _next_item(old, op.key, b"%d" % total, self.revision, lease))
+        return total
 
     def check_lease_exists(self, lease: int) -> None:
         """Raise `RequestError` (KV_LEASE_UNKNOWN) unless a lease exists or is 0."""

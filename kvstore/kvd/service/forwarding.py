@@ -29,9 +29,10 @@ from msgspec import Struct, structs
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import raft
-from kvstore.kvd.engine.errors import NodeError, no_leader_error
+from kvstore.kvd.engine.errors import NodeError, feature_level_error, no_leader_error
 from kvstore.kvd.engine.interface import future_callback
 from kvstore.kvd.engine.queues import Slots
+from kvstore.kvd.mvcc.log_commands import KINDS
 from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.limits import Limit, record_reached
 from kvstore.kvd.service.procedures import FORWARDED, STATUS
@@ -226,11 +227,23 @@ class LeaderForwarder:
         if isinstance(results, bytes):
             self.forwarded += 1
             call.callback(_unpack_reply(call, results))
-        elif isinstance(results, NotSentError):
-            self._retry(call, f"cannot reach the leader, node {call.leader.node}: {results}")
-        else:
+        elif not isinstance(results, NotSentError):
             code = kv.KV_DEADLINE if isinstance(results, ReplyTimeout) else kv.KV_NO_QUORUM
             call.callback(_no_reply_error(code, call.leader, str(results)))
+        elif error := self._old_leader_error(call):
+            call.callback(error)
+        else:
+            self._retry(call, f"cannot reach the leader, node {call.leader.node}: {results}")
+
+    def _old_leader_error(self, call: _ForwardedCall) -> NodeError | None:
+        """Return the error for a change that the leader's release does not know, or else None."""
+        change, level = call.request.spec.change, self._members.feature_level(call.leader.node)
+        if change is None or level is None:
+            return None
+        required_level = KINDS[change.command(call.request.arg).kind].level
+        if required_level <= level:
+            return None
+        return feature_level_error(required_level, level, may_rise=False)
 
     def _schedule_check(self) -> None:
         loop = asyncio.get_running_loop()

@@ -22,6 +22,7 @@ from kvstore.kvd.mvcc.command_results import (
     CompactDone,
     DeleteDone,
     ErrorResult,
+    IncrementDone,
     LeaseGranted,
     LeaseKept,
     LeaseRevoked,
@@ -164,6 +165,12 @@ def _delete_rights(op: kv.kv_delete_op) -> Rights:
         yield Operation.READ, op.keys
 
 
+def _increment_rights(arg: kv.kv_increment_args) -> Rights:
+    if key := arg.increment.key:  # an empty one is rejected later
+        yield Operation.WRITE, single_key_range(key)
+        yield Operation.READ, single_key_range(key)
+
+
 # ---------------------------------------------------------------------- the results of changes
 
 
@@ -183,6 +190,11 @@ def txn_result(result: TxnDone, nodes: int) -> kv.kv_txn_result:
     commit = kv.kv_commit(result.revision, nodes)
     ok = kv.kv_txn_ok(commit, result.seen_revision, result.succeeded, result.results)
     return kv.kv_txn_result_KV_OK(ok)
+
+
+def _increment_result(result: IncrementDone, nodes: int) -> kv.kv_increment_result:
+    commit = kv.kv_commit(result.revision, nodes)
+    return kv.kv_increment_result_KV_OK(kv.kv_increment_ok(commit, result.value))
 
 
 def _compact_result(_result: CompactDone, _nodes: int) -> kv.kv_compact_result:
@@ -313,6 +325,14 @@ TXN: Final = _row(
     rights=txn_rights,
     command=lambda arg: commands.command_change_COMMAND_TXN(arg.txn),
     result=txn_result,
+)
+INCREMENT: Final = _row(
+    kv.KV_V1.KV_INCREMENT,
+    kv.kv_increment_reply,
+    kv.kv_increment_result_default,
+    rights=_increment_rights,
+    command=lambda arg: commands.command_change_COMMAND_INCREMENT(arg.increment),
+    result=_increment_result,
 )
 COMPACT: Final = _row(
     kv.KV_V1.KV_COMPACT,

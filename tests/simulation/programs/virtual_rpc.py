@@ -29,6 +29,7 @@ from kvstore.kvd.engine.cluster.node.node import Node
 from kvstore.kvd.engine.cluster.node.space_waiters import SpaceWaiters
 from kvstore.kvd.engine.queues import Slots
 from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.mvcc.log_commands import FEATURE_LEVEL_MAX
 from kvstore.kvd.service.forwarding import LeaderForwarder, execute_forwarded_call
 from kvstore.kvd.service.in_process_calls import pass_result
 from kvstore.kvd.service.kv_service import KvService
@@ -153,6 +154,9 @@ class ServingMember(NodeMember):
             task.add_done_callback(lambda _: None if task.cancelled() else on_result(task.result()))
         else:
             on_result(result)
+
+    def feature_level(self, _node_id: int) -> int:
+        return FEATURE_LEVEL_MAX
 
     def forward(
         self,

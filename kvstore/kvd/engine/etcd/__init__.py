@@ -6,6 +6,7 @@ A node is like a follower: it follows one watch of etcd, and each change leaves 
        ├──► joined_gets            gets at the same time, in one transaction
        ├──► leases                 leases, and the rights of callers on their keys
        ├──► sessions               receipts, with which a repeated change is made only once
+       ├──► counters               increments, which take turns on each key
        ├──► health                 etcd's leader, version, quota and alarms
        ├──► tenancy                the store's id, and what keeps it apart from others in etcd
        ├──► unused_leases          leases that end with their last key

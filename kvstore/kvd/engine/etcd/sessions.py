@@ -6,7 +6,8 @@
     else:                                            make the change, and put its receipt
 
 A receipt has the sequence number, the checksum of the change, and which branch ran or the error.
-Its revision is that of the change, so the result can be read from etcd's history.
+Its revision is that of the change, so the result can be read from etcd's history. The receipt of an
+increment has the value that it found instead, and an attempt that meets a conflict leaves none.
 
 The head is a key with the session's lowest unanswered number. It keeps out changes that the client
 has given up. It also holds the receipt of that lowest change, so a client that makes one change at
@@ -19,7 +20,7 @@ keys. If there are too many keys, the oldest sessions are forgotten. No clock is
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvstore._generated import kv
 from kvstore.item import prefix_end
@@ -50,11 +51,19 @@ SWEEP_AFTER: Final = 2000
 SWEEP_TIMEOUT: Final = 30.0
 """Seconds that etcd has to count and delete them."""
 
-_SUCCESS, _FAILURE, _ERROR = b"+", b"-", b"!"
-"""Outcomes, which follow the checksum in a receipt. After `_ERROR` come a code and a message."""
+_SUCCESS, _FAILURE, _ERROR, _NOTE = b"+", b"-", b"!", b"="
+"""Outcomes, which follow the checksum in a receipt. After `_ERROR` come a code and a message, and
+after `_NOTE` comes the note of `try_once`."""
 
 _FINAL_ERRORS: Final = {kv.KV_NOT_FOUND, kv.KV_LEASE_UNKNOWN, kv.KV_FUTURE_REVISION}
 """Errors that tell the client that nothing was changed, although a later copy could succeed."""
+
+
+class Noted(NamedTuple):
+    """The revision at which a change was made, and the note in its receipt."""
+
+    revision: int
+    note: bytes
 
 
 class EtcdSessions:
@@ -72,18 +81,13 @@ class EtcdSessions:
         self, origin: commands.command_origin, txn: pb.TxnRequest, send: Send, deadline: float
     ) -> pb.TxnResponse:
         """Return etcd's reply to the first execution of `txn`, through any node."""
-        if origin.sequence - max(origin.lowest_unanswered, 1) >= SLOTS:
-            raise RequestError(kv.KV_BUSY, "the session is full")
-        if origin.sequence < origin.lowest_unanswered:
-            raise _unknown_result(f"the client already acknowledged write {origin.sequence}")
-        if self._changes % SWEEP_AFTER == 0:
-            self._needs_sweep.set()
-        self._changes += 1
+        self._admit(origin)
         try:
             reply = await send(self._request(origin, txn))
         except RequestError as error:
             if error.code == kv.KV_NO_SPACE:
-                receipt = await self._find_when_full(origin, txn, error, deadline)
+                adds_data = any(op.HasField("request_put") for op in (*txn.success, *txn.failure))
+                receipt = await self._find_when_full(origin, error, deadline, adds_data=adds_data)
                 return await self._recall(origin, receipt, txn, deadline)
             if error.code not in _FINAL_ERRORS:
                 raise
@@ -100,8 +104,46 @@ class EtcdSessions:
         result.header.CopyFrom(reply.header)
         return result
 
+    async def try_once(
+        self,
+        origin: commands.command_origin,
+        txn: pb.TxnRequest,
+        note: bytes,
+        send: Send,
+        deadline: float,
+    ) -> pb.TxnResponse | Noted:
+        """Return etcd's reply to `txn`, or the note of an earlier attempt that has succeeded.
+
+        If the comparisons fail, there is no receipt, so the change can try another transaction.
+        """
+        self._admit(origin)
+        try:
+            reply = await send(self._request(origin, txn, _NOTE + note))
+        except RequestError as error:
+            if error.code != kv.KV_NO_SPACE:
+                raise
+            receipt = await self._find_when_full(origin, error, deadline, adds_data=True)
+        else:
+            check = _last_check(reply)
+            if not check.succeeded:
+                result = check.responses[0].response_txn
+                result.header.CopyFrom(reply.header)
+                return result
+            receipt = check.responses[0].response_range.kvs[0]
+        return Noted(receipt.mod_revision, _outcome(origin, receipt).removeprefix(_NOTE))
+
+    def _admit(self, origin: commands.command_origin) -> None:
+        """Count a change, or raise `RequestError` if its session has no slot for it."""
+        if origin.sequence - max(origin.lowest_unanswered, 1) >= SLOTS:
+            raise RequestError(kv.KV_BUSY, "the session is full")
+        if origin.sequence < origin.lowest_unanswered:
+            raise _unknown_result(f"the client already acknowledged write {origin.sequence}")
+        if self._changes % SWEEP_AFTER == 0:
+            self._needs_sweep.set()
+        self._changes += 1
+
     async def _find_when_full(
-        self, origin: commands.command_origin, txn: pb.TxnRequest, error: Exception, deadline: float
+        self, origin: commands.command_origin, error: Exception, deadline: float, *, adds_data: bool
     ) -> pb.KeyValue:
         """Return the receipt of a change that etcd has made although it is full, or else raise."""
         reads = [pb.RequestOp(request_range={"key": key}) for key in self._keys(origin)]
@@ -115,7 +157,7 @@ class EtcdSessions:
             for receipt in response.response_range.kvs:
                 if receipt.value > b"%016x" % origin.sequence:
                     return receipt
-        if any(op.HasField("request_put") for op in (*txn.success, *txn.failure)):
+        if adds_data:
             raise NodeError(kv.KV_NO_SPACE, FULL)
         text = "etcd is too full to record a result for retries; send this delete without a session"
         raise NodeError(kv.KV_UNSUPPORTED, text, kv.KV_REASON_NO_RECEIPT)
@@ -146,7 +188,8 @@ class EtcdSessions:
         key = head if number == lowest else slot
         identity = number + b"%016x" % origin.checksum
         change.success.add(request_put={"key": key, "value": identity + outcome})
-        change.failure.add(request_put={"key": key, "value": identity + _FAILURE})
+        if not outcome.startswith(_NOTE):
+            change.failure.add(request_put={"key": key, "value": identity + _FAILURE})
         if key is slot:
             check = _add_if_above(operations.add(), head, lowest)
             check.failure.add(request_put={"key": head, "value": lowest})
@@ -160,11 +203,7 @@ class EtcdSessions:
         deadline: float,
     ) -> pb.TxnResponse:
         """Return the reply that was lost, from the states before and after the change."""
-        number, checksum, outcome = receipt.value[:16], receipt.value[16:32], receipt.value[32:]
-        if number != b"%016x" % origin.sequence:
-            raise _unknown_result(f"the client already acknowledged write {origin.sequence}")
-        if checksum != b"%016x" % origin.checksum:
-            raise RequestError(SEQUENCE_REUSED.code, SEQUENCE_REUSED.message)
+        outcome = _outcome(origin, receipt)
         if outcome.startswith(_ERROR):
             code, _, message = outcome[1:].decode().partition(" ")
             raise RequestError(int(code), message)
@@ -235,6 +274,16 @@ def unknown_session() -> NodeError:
 def _unknown_result(reason: str) -> NodeError:
     text = f"the result is no longer known, because {reason}"
     return NodeError(kv.KV_OUTCOME_FORGOTTEN, text, executed=kv.KV_EXECUTED_UNKNOWN)
+
+
+def _outcome(origin: commands.command_origin, receipt: pb.KeyValue) -> bytes:
+    """Return the outcome in a receipt. Raises `RequestError` if it belongs to another change."""
+    number, checksum, outcome = receipt.value[:16], receipt.value[16:32], receipt.value[32:]
+    if number != b"%016x" % origin.sequence:
+        raise _unknown_result(f"the client already acknowledged write {origin.sequence}")
+    if checksum != b"%016x" % origin.checksum:
+        raise RequestError(SEQUENCE_REUSED.code, SEQUENCE_REUSED.message)
+    return outcome
 
 
 def _add_if_above(op: pb.RequestOp, key: bytes, value: bytes) -> pb.TxnRequest:

@@ -160,7 +160,7 @@ def test_connect_names_wrong_type(name: str, wrong: object) -> None:
         (lambda store: store.setnx("k", "v"), "; write put(key, value, if_revision=0)"),
         (lambda store: store.mget("k"), "; write get_many(keys)"),
         (lambda store: store.campaign("k"), "; write 'with store.election(name).campaign("),
-        (lambda store: store.incr("k"), "; write update(key, "),
+        (lambda store: store.incr("k"), "; write increment(key, "),
         (lambda store: store.get_prefix("k"), "; write range(prefix=...)"),
         (lambda store: store.lease(5).refresh(), "; the client renews a lease"),
         (lambda store: store.lock("job").locked(), "; to see who holds it, write store.election"),

@@ -27,6 +27,7 @@ WEIGHTS = {
     "KV_RANGE": 10,
     "KV_PUT": 15,
     "KV_DELETE": 7,
+    "KV_INCREMENT": 4,
     "KV_TXN": 25,
     "KV_WATCH": 6,
     "KV_LEASE_GRANT": 4,
@@ -93,6 +94,7 @@ class RandomRequests:
             "KV_RANGE": {"range": self._range()},
             "KV_PUT": {"put": self._put()},
             "KV_DELETE": {"deletion": self._delete()},
+            "KV_INCREMENT": {"increment": kv.kv_increment_op(self.key(), 1)},
             "KV_TXN": {"txn": self._txn(depth=0)},
             "KV_WATCH": {
                 "ranges": tuple(self._keys() for _ in range(random.randint(1, 1 + self._is_rpc))),
@@ -199,6 +201,8 @@ def needs_of(request: Request) -> Iterator[Need]:
             yield from _needs_of_operation(operation)
             if isinstance(operation, Txn) and _is_empty(operation):
                 yield Need("read")
+        case "KV_INCREMENT":
+            yield from (Need(name, key_span(fields["increment"].key)) for name in ("read", "write"))
         case "KV_WATCH":
             yield from (Need("read", span_of(keys)) for keys in fields["ranges"])
         case "KV_LEASE_REVOKE" | "KV_LEASE_KEEPALIVE":

@@ -17,6 +17,7 @@ from kvstore.kvd.mvcc.command_results import (
     CommandResult,
     DeleteDone,
     ErrorResult,
+    IncrementDone,
     PutDone,
     RequestError,
     TxnDone,
@@ -32,6 +33,7 @@ KeyChange = (
     commands.command_change_COMMAND_PUT
     | commands.command_change_COMMAND_DELETE
     | commands.command_change_COMMAND_TXN
+    | commands.command_change_COMMAND_INCREMENT
 )
 
 SORT_FIELDS = ("key", "key_version", "create_revision", "mod_revision", "value")
@@ -191,6 +193,8 @@ class ReferenceStore:
                 )
                 replies = self._transact(state, space, txn.success if holds else txn.failure)
                 return TxnDone(seen + 1 if self._events else 0, seen, holds, replies)
+            case commands.command_change_COMMAND_INCREMENT(increment=increment):
+                return IncrementDone(seen + 1, self._increment(state, space, increment))
             case _:
                 assert_never(change)
 
@@ -215,6 +219,18 @@ class ReferenceStore:
             raise RequestError(kv.KV_TOO_LARGE, "")
         self._events.append((space, state[space, op.key]))
         return old if op.flags & kv.KV_PREVIOUS else None
+
+    def _increment(self, state: State, space: bytes, op: kv.kv_increment_op) -> int:
+        old = state.get((space, op.key), replace(_NO_ITEM, value=b"0"))
+        text = old.value.strip()
+        digits = text[1:] if text[:1] in {b"-", b"+"} else text
+        if len(old.value) > 64 or not digits.isdigit():
+            raise RequestError(kv.KV_INVALID, "")
+        total = int(text) + op.by
+        if not all(-(2**63) <= number < 2**63 for number in (int(text), total)):
+            raise RequestError(kv.KV_INVALID, "")
+        self._put(state, space, kv.kv_put_op(op.key, str(total).encode(), old.lease, 0))
+        return total
 
     def _delete(self, state: State, space: bytes, op: kv.kv_delete_op) -> kv.kv_deleted:
         items = [i for i in items_in(state, space, op.keys) if not i.key.startswith(_LOCK_PREFIX)]

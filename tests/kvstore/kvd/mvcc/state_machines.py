@@ -23,6 +23,7 @@ from tests.kvstore.changes import (
     delete,
     delete_op,
     grant,
+    increment,
     keepalive,
     operation,
     prefix,
@@ -90,6 +91,7 @@ KEYS = st.sampled_from(
 SPACES = st.sampled_from([b"", b"team"])
 
 VALUES = st.sampled_from([b"", b"1", b"2"])
+AMOUNTS = st.sampled_from([1, -1, 0, (1 << 63) - 2, -(1 << 63)])
 
 key_ranges = st.one_of(
     KEYS.map(single),
@@ -161,7 +163,7 @@ ranges = _filtered_ranges | _filtered_ranges.map(lambda op: replace(op, **_NO_FI
 def key_changes(
     leases: st.SearchStrategy[int], compared: st.SearchStrategy[kv.kv_key_range] = ONE_KEY
 ) -> st.SearchStrategy[commands.command_change]:
-    """Return a strategy for puts, deletes and transactions. Puts draw from `leases`."""
+    """Return a strategy for all writes of keys. Puts draw from `leases`."""
     strategies = key_changes_by_kind(leases, compared)
     put = strategies[commands.COMMAND_PUT]
     return st.one_of(put, put, *strategies.values())
@@ -185,6 +187,7 @@ def key_changes_by_kind(
         commands.COMMAND_PUT: puts(leases).map(commands.command_change_COMMAND_PUT),
         commands.COMMAND_DELETE: deletes.map(commands.command_change_COMMAND_DELETE),
         commands.COMMAND_TXN: txns.map(commands.command_change_COMMAND_TXN),
+        commands.COMMAND_INCREMENT: st.builds(increment, KEYS, AMOUNTS),
     }
 
 
@@ -233,6 +236,7 @@ def full_state_machine() -> StateMachine:
         grant(6),
         revoke(6),
         delete(single(b"t"), kv.KV_PREVIOUS),
+        increment(b"n", -7),
     ]
     for sequence, change in enumerate(session_changes, 1):
         apply(state_machine, change, session=7, sequence=sequence)

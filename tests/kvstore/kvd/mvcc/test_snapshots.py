@@ -140,7 +140,7 @@ def test_inconsistent_head_is_rejected(changed: dict[str, object]) -> None:
 @pytest.mark.parametrize(
     ("name", "changed", "error"),
     [
-        ("session", {"opened": 17}, "opened in the future"),
+        ("session", {"opened": 18}, "opened in the future"),
         ("session", {"lowest_unanswered": 2}, "change 1 is misplaced"),
         ("base", {"key_versions": (0,)}, "did not exist below"),
         ("base", {"key_sizes": (0,), "keys": b""}, "not in order"),
@@ -148,9 +148,9 @@ def test_inconsistent_head_is_rejected(changed: dict[str, object]) -> None:
         ("base", {"keys": b"long"}, "do not match their sizes"),
         ("base", {"values": b""}, "do not match their sizes"),
         ("base", {"name_space": b"z"}, "namespaces are not in order"),
-        ("changes", {"mod_revisions": (3, 5, 4, 6, 6, 7)}, "out of place"),
-        ("changes", {"key_versions": (0, 1, 2, 2, 0, 0)}, "a deleted key did not exist"),
-        ("changes", {"leases": (9, 0, 0, 0, 0, 0)}, "lease 9, which does not exist"),
+        ("changes", {"mod_revisions": (3, 5, 4, 6, 6, 7, 8)}, "out of place"),
+        ("changes", {"key_versions": (0, 1, 2, 2, 0, 0, 1)}, "a deleted key did not exist"),
+        ("changes", {"leases": (9, 0, 0, 0, 0, 0, 0)}, "lease 9, which does not exist"),
     ],
 )
 def test_inconsistent_record_is_rejected(name: str, changed: dict[str, object], error: str) -> None:

@@ -43,6 +43,7 @@ TXN = txn_op(
 DEFAULTS: dict[str, dict[str, Any]] = {
     "KV_PUT": {"wait": 0, "put": PUT},
     "KV_DELETE": {"wait": 0, "deletion": DELETION},
+    "KV_INCREMENT": {"wait": 0, "increment": kv.kv_increment_op(b"k", 3)},
     "KV_RANGE": {"range": range_op(EVERYTHING)},
     "KV_TXN": {"wait": 0, "txn": TXN},
     "KV_WATCH": {

@@ -25,7 +25,7 @@ from kvstore.kvd.engine.histogram import Histogram
 from kvstore.kvd.engine.interface import ReadCall, ReadItem, random_id
 from kvstore.kvd.engine.results import Commit, MemberView, ReplicaStatus
 from kvstore.kvd.mvcc.command_results import CommandResult, ErrorResult, RequestError, TxnDone
-from kvstore.kvd.mvcc.log_commands import check_change
+from kvstore.kvd.mvcc.log_commands import FEATURE_LEVEL_MAX, check_change
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.mvcc.versioned_store import VersionedStore
 from kvstore.kvd.service.forwarding import execute_forwarded_call
@@ -381,6 +381,9 @@ class FakeMemberCalls(MemberCalls):
         results = await forwarded_results(service, procedure_number, arguments, deadline_ms)
         assert results is not None
         return results
+
+    def feature_level(self, _node_id: int) -> int:
+        return FEATURE_LEVEL_MAX
 
     def forward(
         self,

@@ -12,7 +12,7 @@ from kvstore.kvd._generated import command as commands
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.mvcc import command_results
 from kvstore.kvd.service.kv_service import KvService
-from tests.kvstore.changes import compact, keepalive, revoke
+from tests.kvstore.changes import compact, increment, keepalive, revoke
 from tests.kvstore.kvd.service.calls import (
     DELETION,
     KEY_WRITES,
@@ -58,6 +58,12 @@ CHANGES: list[tuple[str, Any, command_results.CommandResult, Any]] = [
         kv.kv_txn_result_KV_OK(
             kv.kv_txn_ok(COMMIT, 8, True, (kv.kv_operation_result_KV_OPERATION_PUT(None),))
         ),
+    ),
+    (
+        "KV_INCREMENT",
+        increment(b"k", 3),
+        command_results.IncrementDone(9, -4),
+        kv.kv_increment_result_KV_OK(kv.kv_increment_ok(COMMIT, -4)),
     ),
     ("KV_COMPACT", compact(5), command_results.CompactDone(), kv.kv_compact_result_KV_OK()),
     (
@@ -162,6 +168,7 @@ def test_command_has_the_session_of_the_call(
 CHECKSUMS = {
     "KV_COMPACT": 0xC0741992331BBBB5,
     "KV_DELETE": 0x4CA18A4F1D5B3D9C,
+    "KV_INCREMENT": 0x156318FE1C85125F,
     "KV_LEASE_GRANT": 0x0C472FA9B6EF1C2E,
     "KV_LEASE_KEEPALIVE": 0x6F10D0C8DD4C3A1A,
     "KV_LEASE_REVOKE": 0x24E876AA0C9C30E0,

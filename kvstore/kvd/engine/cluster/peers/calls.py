@@ -125,6 +125,11 @@ class MemberCalls:
         )
         return partial(connection.abandon, pending)
 
+    def feature_level(self, node_id: int) -> int | None:
+        """Return the highest feature level of a member, or None while it is disconnected."""
+        channel = self._channel(node_id)
+        return None if channel is None or channel.connection is None else channel.feature_level
+
     def _require_channel(self, to: int) -> MemberChannel:
         channel = self._channel(to)
         if channel is None:

@@ -54,6 +54,8 @@ class ClusterView:
         """The health of the members that have responded to this leader's last health check."""
         self.stall_reason = ""
         """The problem that has kept this node behind the others for some seconds, or ""."""
+        self.lowest_supported_level = 0
+        """The feature level of the oldest release that this leader is connected to; 0: unknown."""
 
     def on_leader_changed(self) -> None:
         """Record when this node got a new leader or lost its leader."""

@@ -197,6 +197,7 @@ class Maintenance:
     def _start_term(self, now: int) -> None:
         self._next_transfer_at = now + TRANSFER_NS
         self._replica.cluster_view.health.clear()
+        self._replica.cluster_view.lowest_supported_level = 0
         self._corruption_monitor.reset(now)
         self._compactor.reset()
         self._alarms = AlarmKeeper()
@@ -235,12 +236,13 @@ class Maintenance:
         ):
             self._checked_at = now
             self._send_health_checks(members)
-        supported = (
+        supported = [
             state_machine.feature_level_max
             if node_id == self._options.node_id
             else self._other_members.feature_level(node_id)
             for node_id in members
-        )
+        ]
+        self._replica.cluster_view.lowest_supported_level = min(filter(None, supported), default=0)
         level = next_feature_level(state_machine.feature_level, supported)
         if level is not None:
             self._propose(commands.command_change_COMMAND_FEATURE_LEVEL(level=level))

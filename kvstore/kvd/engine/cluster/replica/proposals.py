@@ -229,10 +229,10 @@ class ProposalQueue:
         elif command.change.kind in RENEWALS:
             self.lease_expiry.prepare_renewal()
         level = replica.state_machine.feature_level
-        if KINDS[command.change.kind].level > level:
+        if (required_level := KINDS[command.change.kind].level) > level:
             # A new cluster begins at level 1, until its leader has heard from all members.
-            may_rise = self._view.leader_known_ns(self._now()) < 2 * self._options.election_ns
-            raise feature_level_error(KINDS[command.change.kind].level, level, may_rise=may_rise)
+            may_rise = not 0 < self._view.lowest_supported_level < required_level
+            raise feature_level_error(required_level, level, may_rise=may_rise)
         version, encode = self._release.encodings[level - 1]
         data = encode(command)
         size = len(data)

@@ -534,12 +534,23 @@ def test_feature_level_is_the_highest_common_one(
     assert next_feature_level(1, supported) == raised
 
 
-def test_change_of_a_later_level_is_repeated_only_while_the_level_may_rise(
+def test_change_of_a_later_level_is_refused_if_a_member_is_older(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     row = dataclasses.replace(KINDS[commands.COMMAND_PUT], level=FEATURE_LEVEL_MAX + 1)
     monkeypatch.setitem(KINDS, commands.COMMAND_PUT, row)
-    group, leader = Group.settled(3)
-    assert group.change(leader, put(b"k")).code == kv.KV_BUSY
-    group.run(3 * SECOND)
+    group, leader = MaintainedGroup.settled()
+    group.run(SECOND)
     assert group.change(leader, put(b"k")).code == kv.KV_UNSUPPORTED
+
+
+def test_change_of_a_later_level_is_retried_while_members_are_missing() -> None:
+    increment = changes.as_command(changes.increment(b"k"))
+    group = MaintainedGroup()
+    group.away = {1, 2, 3}
+    leader = group.settle()
+    group.run(5 * SECOND)
+    assert group.change(leader, increment).code == kv.KV_BUSY
+    group.away = set()
+    group.run(SECOND)
+    assert group.change(leader, increment).result.value == 1

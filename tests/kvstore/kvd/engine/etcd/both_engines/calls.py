@@ -10,12 +10,14 @@ from tests.kvstore.kvd.service.calls import header
 
 _KEYS = b"a a\0 a/ a/b a/c a0 b b\xff \0 \xff \xff\xff c ~ /".split()
 _NAMESPACES = b"", b"", b"", b"", b"n", b"n/", b"n-", b"\xff", b"%"
-_VALUES = b"", b"x", b"y", b"zz"
+_VALUES = b"", b"x", b"y", b"zz", b"7", b"-1\n"
+_AMOUNTS = 1, 1, -3, 0, (1 << 63) - 1
 _LEASES = 1, 2, 3
 WEIGHTS = {
     "KV_PUT": 30,
     "KV_GET": 8,
     "KV_DELETE": 6,
+    "KV_INCREMENT": 8,
     "KV_RANGE": 18,
     "KV_TXN": 22,
     "KV_WATCH": 2,  # etcd needs some tenths of a second for old events
@@ -58,6 +60,7 @@ class RandomCalls(Random):
             "KV_PUT": lambda: (0, self._put()),
             "KV_GET": lambda: (self._key(), self._revision(0.3)),
             "KV_DELETE": lambda: (0, self._delete()),
+            "KV_INCREMENT": lambda: (0, kv.kv_increment_op(self._key(), self.choice(_AMOUNTS))),
             "KV_RANGE": lambda: (self._range(in_txn=False),),
             "KV_TXN": lambda: (0, self._txn()),
             "KV_WATCH": self._watch,
