@@ -54,6 +54,8 @@ int kv_store_version(void);  /* of the library that is loaded */
 #define KV_CONFLICT (-1)   /* somebody else has written the key, so nothing was written */
 #define KV_NO_MEMORY (-2)  /* malloc has failed in this process */
 #define KV_BAD_REPLY (-3)  /* the server is not a node of the store, or its reply is malformed */
+#define KV_LOCK_TIMEOUT (-4) /* the lock was not free in time, or kv_store_interrupt has ended the wait */
+#define KV_LOCK_LOST (-5)    /* somebody else may hold the lock now, or in a few seconds; stop your work */
 
 /* Return a code's name and meaning, such as "KV_NOT_FOUND: the key does not exist". It is a constant. */
 const char *kv_store_strerror(int code);
@@ -102,7 +104,7 @@ static inline kv_store *kv_store_open(const char *servers, const kv_store_option
     return kv_store_open_sized(servers, options, sizeof *options);
 }
 
-/* Close the connection and free the store. Keys with a TTL stay until they expire. */
+/* Close the connection and free the store. Keys with a TTL, and locks, stay until they expire. */
 void kv_store_close(kv_store *store);
 
 /* Return why the last call failed, or "" if it returned KV_OK. The text is for people; don't parse it. */
@@ -118,7 +120,8 @@ typedef struct kv_store_item {
     struct kv_store_item *next; /* in the same block; NULL after the last */
     const char *key, *value;    /* each followed by a NUL; in a watch, a NULL value means a delete */
     size_t key_size, value_size;
-    uint64_t revision; /* of the key's last write */
+    uint64_t revision;        /* of the key's last write */
+    uint64_t create_revision; /* of the write that created the key; 0 for a delete */
 } kv_store_item;
 
 /*
@@ -170,9 +173,10 @@ int kv_store_watch(kv_store *store, const void *key, size_t key_size, unsigned f
 
 /*
  * End the store's current watch at once, or else its next one. That returns KV_OK and no changes, but
- * loses none, because `*revision` stays valid (and may still be 0). Other calls are not affected, and a
- * name lookup finishes first. Several requests may end just one watch. A request also abandons a login or
- * a reply that is under way, so for a regular tick, use `wait_ms` instead.
+ * loses none, because `*revision` stays valid (and may still be 0). kv_store_lock_acquire counts as a
+ * watch here, and returns KV_LOCK_TIMEOUT. Other calls are not affected, and a name lookup finishes first.
+ * Several requests may end just one watch. A request also abandons a login or a reply that is under way,
+ * so for a regular tick, use `wait_ms` instead.
  *
  * This is safe in any thread and in a signal handler, as long as nobody closes the store meanwhile. After
  * a fork, it affects only the calling process. For this purpose, a store that watches has an eventfd.
@@ -220,6 +224,54 @@ int kv_store_register(kv_store *store, const void *key, size_t key_size, const v
 
 /* Delete the key of a registration, unless somebody else has put it since, as your successor may have. */
 int kv_store_unregister(kv_store *store, uint64_t lease);
+
+/* ------------------------------------------------------------------------------- locks and elections */
+
+/* A lock that you have acquired. Only the library creates these, so later releases can append fields. */
+typedef struct {
+    uint64_t revision; /* the fencing token, which grows with every holder */
+    const char *key;   /* followed by a NUL; its create revision is `revision` until the lock is gone */
+    size_t key_size;
+} kv_store_lock;
+
+/*
+ * Wait for the lock `name`, which must not be empty or contain ~. An election is a lock whose `value` names
+ * the leader. Clients get the lock in the order of their requests, including Python's and kvctl. If you
+ * crash, the next one gets it after `ttl_ms`. A policy must give you `read`, `write` and `lease` on `name`.
+ *
+ * After `wait_ms`, which may be 0, or UINT64_MAX for no limit, the code is KV_LOCK_TIMEOUT. The store's
+ * timeout applies to each step. Once in the queue, the call waits through outages, and rejoins at the back
+ * if it was cut off for `ttl_ms`. After any error, you have left the queue, or will when `ttl_ms` has
+ * passed if no node answered. The lock isn't reentrant, and your other locks aren't renewed meanwhile.
+ */
+int kv_store_lock_acquire(kv_store *store, const void *name, size_t name_size, const void *value,
+                          size_t value_size, uint64_t ttl_ms, uint64_t wait_ms, kv_store_lock **lock);
+
+/*
+ * Return for how long you may work before the lock is lost, unless you renew it. It is 0 for a lock that is
+ * lost or NULL, and in a forked child. This calls no node, and is safe while another thread renews the lock.
+ *
+ * After that time, you have another 5 seconds to stop, or a third of the TTL if that is less, before anybody
+ * else gets the lock. But if an operator breaks it, only the next renewal tells you. For that case, and for
+ * a process that is paused, let the resource that you protect check the fencing token.
+ */
+uint64_t kv_store_lock_remaining_ms(const kv_store_lock *lock);
+
+/*
+ * Renew a lock, or return KV_LOCK_LOST, which is final. Call this when a third of the remaining time has
+ * passed, which leaves the rest for a failover. It gives up when that time or the store's timeout is over.
+ * After any other error, you still hold the lock for the remaining time, and can try again.
+ */
+int kv_store_lock_renew(kv_store *store, kv_store_lock *lock);
+
+/*
+ * Release a lock and free it, whatever the code is. Do so even if it is lost, or NULL. KV_LOCK_LOST means
+ * that you had lost it before, and after other errors it expires. In a forked child, this only frees it.
+ */
+int kv_store_lock_release(kv_store *store, kv_store_lock *lock);
+
+/* Read the holder's item, whose `create_revision` is its fencing token, or return KV_NOT_FOUND. */
+int kv_store_lock_holder(kv_store *store, const void *name, size_t name_size, kv_store_item **holder);
 
 /* For transactions, shared leases, ranges and old revisions, see kv_store_call.h. */
 

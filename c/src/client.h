@@ -30,6 +30,11 @@ void client_close(struct client *client);
 int client_fail(struct client *client, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
+static inline int fail_without_memory(struct client *client)
+{
+    return client_fail(client, KV_NO_MEMORY, "out of memory for the result; free some, and retry");
+}
+
 static inline int client_succeed(struct client *client)
 {
     client->error[0] = '\0';

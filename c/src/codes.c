@@ -33,6 +33,8 @@ const char *kv_store_strerror(int code)
         DESCRIBE(KV_CONFLICT, "somebody else has written the key");
         DESCRIBE(KV_NO_MEMORY, "out of memory");
         DESCRIBE(KV_BAD_REPLY, "the reply is malformed, or not from a node");
+        DESCRIBE(KV_LOCK_TIMEOUT, "the wait has ended without the lock");
+        DESCRIBE(KV_LOCK_LOST, "the lock is no longer held");
     }
     return "unknown code";
 }

@@ -12,8 +12,9 @@
 
 /* Codes that stay inside the library. */
 enum {
-    INTERRUPTED = -100, /* a watch has ended early */
-    TLS_FAILED          /* KV_DENIED, but only for this node */
+    INTERRUPTED = -100, /* a watch, or the wait for a lock, has ended early */
+    TLS_FAILED,         /* KV_DENIED, but only for this node */
+    TOO_SLOW            /* KV_UNAVAILABLE, because calls take too long for a lock's TTL */
 };
 
 enum { TEXT_BYTES = KV_TEXT_MAX + 512 }; /* for a text that explains a code */

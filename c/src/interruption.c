@@ -55,7 +55,7 @@ static int wait_in_watch(struct interruption *interruption, struct pollfd entry,
         bool is_last_look = ends_on_signal && interruption->has_signal;
         int error = wait_for(entries, 2, is_last_look ? 0 : deadline);
         if (error == EINTR)
-            interruption->has_signal = true;
+            interruption->has_signal = !interruption->is_acquiring;
         else if (error != 0 || entries[0].revents != 0)
             return error == ETIMEDOUT && is_last_look && now() < deadline ? EINTR : error;
         else if (eventfd_read(interruption->fd, &(eventfd_t) {0}) != 0)

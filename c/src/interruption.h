@@ -1,4 +1,7 @@
-/* The two ways to end a watch early: kv_store_interrupt, and a signal that the watching thread handles. */
+/*
+ * The two ways to end a watch early: kv_store_interrupt, and a signal that the watching thread handles.
+ * Only the first ends the wait for a lock, which would otherwise lose its place at each tick of a timer.
+ */
 #ifndef INTERRUPTION_H
 #define INTERRUPTION_H
 
@@ -14,6 +17,7 @@ struct interruption {
 
     /* What has happened during the current public function. */
     bool has_request, has_signal;
+    bool is_acquiring; /* it waits for a lock, so a request ends any call, and signals don't count */
 };
 
 void interruption_prepare(struct interruption *interruption);
@@ -28,8 +32,8 @@ bool interruption_take(struct interruption *interruption);
 /*
  * Wait for an event, or only for the time if `fd` is -1. Return 0, ETIMEDOUT or another errno.
  *
- * Without an `interruption`, which only watches have, nothing ends the wait early. With one, a request
- * ends it with EINTR, and so does a signal if `ends_on_signal`, even one from before this wait.
+ * Without an `interruption`, which only watches and locks have, nothing ends the wait early. With one, a
+ * request ends it with EINTR, and so does a signal if `ends_on_signal`, even one from before this wait.
  */
 int wait_in_call(struct interruption *interruption, int fd, short events, int64_t deadline,
                  bool ends_on_signal);

@@ -2,13 +2,10 @@
 
 #include <inttypes.h>
 
+#include "items.h"
+#include "leases.h"
 #include "retry.h"
 #include "store.h"
-
-#define OPAQUE(bytes, size) {(size), (char *) (bytes)} /* the initializer of an opaque<> */
-#define RESULT(name, reply) (&((kv_##name##_reply *) (reply))->result.kv_##name##_result_u)
-#define LEASE_OF_KEYS UINT64_C(0x6000000000000000) /* with these bits, a lease ends with its last key */
-#define REVOKE_TIMEOUT (500 * MILLISECOND)
 
 /* Begin a function. A key may be empty only if it is a prefix. */
 static inline int begin(kv_store *store, const void *key, size_t size, bool is_prefix, bool has_pointers)
@@ -22,67 +19,9 @@ static inline int begin(kv_store *store, const void *key, size_t size, bool is_p
     return code;
 }
 
-static int fail_without_memory(struct client *client)
-{
-    return client_fail(client, KV_NO_MEMORY, "out of memory for the result; free some, and retry");
-}
-
 static int fail_without_progress(struct client *client)
 {
     return client_fail(client, KV_BAD_REPLY, "the node's cursor does not advance; see its log");
-}
-
-/* ------------------------------------------------------------------------------- items */
-
-/* A block in which each item is followed by its key and value. It gets its pointers once it is whole. */
-struct item_list {
-    char *block;
-    size_t size, capacity;
-};
-
-static size_t item_size(size_t key_size, size_t value_size)
-{
-    return (sizeof(kv_store_item) + key_size + 1 + value_size + 1 + 7) / 8 * 8;
-}
-
-static int append_item(struct client *client, struct item_list *list, const kv_item *source, bool is_deleted)
-{
-    size_t key_size = source->key.key_len, value_size = is_deleted ? 0 : source->value.value_len;
-    size_t size = list->size + item_size(key_size, value_size);
-    if (size > list->capacity) {
-        list->capacity = MAX(size, list->capacity + list->capacity / 2);
-        char *block = list->block ? realloc(list->block, list->capacity) : malloc(list->capacity);
-        if (block == NULL)
-            return fail_without_memory(client);
-        list->block = block;
-    }
-    kv_store_item *item = (kv_store_item *) (list->block + list->size);
-    *item = (kv_store_item) {.value = is_deleted ? NULL : "", .key_size = key_size,
-                             .value_size = value_size, .revision = source->mod_revision};
-    char *value = mempcpy(item + 1, source->key.key_val, key_size);
-    *value++ = '\0';
-    *(char *) mempcpy(value, source->value.value_val, value_size) = '\0';
-    list->size = size;
-    return KV_OK;
-}
-
-/* Link the items up to a revision, and return the first. After an error, or without any, return NULL. */
-static kv_store_item *finish_items(struct item_list *list, int code, uint64_t max_revision)
-{
-    kv_store_item *first = NULL, **link = &first;
-    for (size_t offset = 0; code == KV_OK && offset < list->size;) {
-        kv_store_item *item = (kv_store_item *) (list->block + offset);
-        if (item->revision > max_revision)
-            break;
-        item->key = (char *) (item + 1);
-        item->value = item->value ? item->key + item->key_size + 1 : NULL;
-        *link = item;
-        link = &item->next;
-        offset += item_size(item->key_size, item->value_size);
-    }
-    if (first == NULL)
-        free(list->block);
-    return first;
 }
 
 /* ------------------------------------------------------------------------------- reads */
@@ -280,34 +219,19 @@ static int put(struct client *client, const kv_put_op *operation, const uint64_t
     return code;
 }
 
-static int call_for_code(struct client *client, unsigned procedure, const void *arguments)
-{
-    void *reply;
-    int code = retry_call(client, procedure, arguments, &reply);
-    free(reply);
-    return code;
-}
-
 /* Put a key under a new lease. Since that ends with its key, each put drops the lease of the last. */
 static int grant_and_put(struct client *client, kv_put_op *operation, const uint64_t *if_revision,
                          uint64_t ttl_ms, uint64_t *revision)
 {
-    operation->lease = random_number() >> 3 | LEASE_OF_KEYS;
-    kv_lease_grant_args grant = {.ttl_ms = ttl_ms, .lease = operation->lease};
-    int code = call_for_code(client, KV_LEASE_GRANT, &grant);
-    client->may_have_happened = false; /* that is about the key */
-    if (code != KV_OK && code != KV_LEASE_EXISTS) /* the id is random, so it was an earlier attempt's */
+    struct lease lease;
+    int code = lease_grant(client, LEASE_OF_KEYS, ttl_ms, &lease);
+    operation->lease = lease.id;
+    if (code != KV_OK)
         return code;
     code = put(client, operation, if_revision, revision);
-    if (code == KV_OK || code == KV_LEASE_UNKNOWN || client->may_have_happened)
-        return code;
-
-    char error[TEXT_BYTES]; /* The lease got no key, so it would stay for its whole TTL. */
-    strcpy(error, client->error);
-    client->deadline = now() + MIN(client->timeout, REVOKE_TIMEOUT);
-    call_for_code(client, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = grant.lease});
-    client->may_have_happened = false;
-    return client_fail(client, code, "%s", error);
+    if (code != KV_OK && code != KV_LEASE_UNKNOWN && !client->may_have_happened)
+        lease_abandon(client, lease.id, ABANDON_TIMEOUT); /* it got no key, so it would stay for its TTL */
+    return code;
 }
 
 /* The lease can expire before the put arrives. A second try helps after a failover, not on a slow link. */
@@ -330,10 +254,7 @@ static int begin_put(kv_store *store, const void *key, size_t key_size, const vo
                      bool has_pointers)
 {
     int code = begin(store, key, key_size, false, has_pointers && (value != NULL || size == 0));
-    if (code == KV_OK && size > KV_VALUE_MAX)
-        return client_fail(&store->client, KV_TOO_LARGE, "the value has %zu bytes; use at most %d", size,
-                           KV_VALUE_MAX);
-    return code;
+    return code == KV_OK ? check_value_size(&store->client, size) : code;
 }
 
 static int any_put(kv_store *store, const void *key, size_t key_size, const void *value, size_t value_size,
@@ -394,7 +315,7 @@ static int renew(struct client *client, const kv_item *item, const kv_put_op *op
 {
     if (item->lease != operation->lease)
         return KV_CONFLICT;
-    int code = call_for_code(client, KV_LEASE_KEEPALIVE, &(kv_lease_keepalive_args) {.lease = item->lease});
+    int code = lease_renew(client, &(struct lease) {.id = item->lease});
     u_int size = operation->value.value_len;
     bool is_same = item->value.value_len == size &&
                    (size == 0 || memcmp(item->value.value_val, operation->value.value_val, size) == 0);
@@ -440,7 +361,7 @@ int kv_store_unregister(kv_store *store, uint64_t lease)
 {
     int code = store_begin(store, true);
     if (code == KV_OK && lease != 0)
-        code = call_for_code(&store->client, KV_LEASE_REVOKE, &(kv_lease_revoke_args) {.lease = lease});
+        code = lease_revoke(&store->client, lease);
     if (code != KV_LEASE_UNKNOWN)
         return code;
     store->client.may_have_happened = false;

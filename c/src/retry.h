@@ -7,6 +7,9 @@
 
 #include "client.h"
 
+#define OPAQUE(bytes, size) {(size), (char *) (bytes)} /* the initializer of an opaque<> */
+#define RESULT(name, reply) (&((kv_##name##_reply *) (reply))->result.kv_##name##_result_u)
+
 bool is_known_procedure(unsigned procedure);
 
 /* Call a known procedure with retries until `client->deadline`. The reply is as in kv_store_call.h. */

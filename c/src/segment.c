@@ -19,7 +19,7 @@ typedef word double_word; /* only to compile, since a 32-bit program opens no se
 #endif
 
 /* The words of a slot, and of STATS. */
-enum { SLOT_VERSION, SLOT_CHECK, SLOT_SIZES, SLOT_MOD_REVISION = 4, SLOT_NAME = 7 };
+enum { SLOT_VERSION, SLOT_CHECK, SLOT_SIZES, SLOT_CREATE_REVISION, SLOT_MOD_REVISION, SLOT_NAME = 7 };
 enum { WANTED = 16, DAMAGED_SLOT = 24, LANES = 32 };
 enum { HEADER_BYTES = 4096, LANE_COUNT = 60 };
 
@@ -267,6 +267,7 @@ const char *segment_read(struct segment *segment, const struct freshness *freshn
         return not_cached;
     item->value.value_val = sizes >> 32 == UINT32_MAX ? NULL : record + size;
     item->value.value_len = sizes >> 32;
+    item->create_revision = segment->copy[SLOT_CREATE_REVISION];
     item->mod_revision = segment->copy[SLOT_MOD_REVISION];
     set_flag((uint8_t *) segment->stats + HEADER_BYTES + number); /* or the node evicts the key */
     return NULL;

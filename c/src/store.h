@@ -23,4 +23,11 @@ static inline int store_begin(kv_store *store, bool has_pointers)
     return has_pointers ? KV_OK : client_fail(client, KV_INVALID, "an argument is NULL; pass a pointer");
 }
 
+static inline int check_value_size(struct client *client, size_t size)
+{
+    if (size <= KV_VALUE_MAX)
+        return KV_OK;
+    return client_fail(client, KV_TOO_LARGE, "the value has %zu bytes; use at most %d", size, KV_VALUE_MAX);
+}
+
 #endif

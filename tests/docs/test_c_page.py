@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+import kvstore
 from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.docs.pages import PATH, PROJECT, Terminal, blocks, page, run, section, steps
 from tests.interop.c_programs import STRICT_WARNINGS, copy_examples
-from tests.kvstore.cluster import Kvd
+from tests.kvstore.cluster import Kvd, within
 from tests.support.environment.network_namespaces import PrivateHost, first_line, stop
 
 pytestmark = pytest.mark.slow
@@ -80,7 +81,7 @@ def variables(node: Kvd) -> dict[str, str]:
 
 
 def test_recipes_are_short_and_cause_no_warnings(reader: Reader) -> None:
-    assert list(RECIPES) == ["config", "counter", "register", "watch"]
+    assert list(RECIPES) == ["config", "counter", "register", "watch", "leader"]
     assert max(source.count("\n") for source in RECIPES.values()) <= 25
     options = " ".join(("-std=c99", "-pedantic", "-O2", *STRICT_WARNINGS))
     files = " ".join(f"{name}.c" for name in RECIPES)
@@ -140,6 +141,37 @@ def test_watcher_sees_services_come_and_go(
     service.terminate()
     assert service.wait(60) == 0
     assert run(*kvctl, "get", "services/web/host-a").stdout == "successor\n"
+
+
+def test_leaders_take_turns(
+    reader: Reader, node: Kvd, processes: list[subprocess.Popen[str]]
+) -> None:
+    def start() -> subprocess.Popen[str]:
+        pipe = subprocess.PIPE
+        processes.append(
+            subprocess.Popen(program, env=variables(node), stdout=pipe, stderr=pipe, text=True)
+        )
+        return processes[-1]
+
+    def break_lock() -> None:
+        leader = store.election("scheduler").leader()
+        assert leader is not None
+        assert leader.value == b"host-a"
+        store.lease_revoke(leader.lease)
+
+    def wait_for_two_candidates() -> None:
+        assert within(60, lambda: store.count(prefix="__lock/scheduler~") == 2)
+
+    program = reader.build("leader", RECIPES["leader"])
+    with kvstore.connect(node.server, timeout=60) as store:
+        first = start()
+        first_token = int(first_line(first.stdout).removeprefix("leading with token "))
+        second = start()
+        wait_for_two_candidates()
+        break_lock()
+        assert int(first_line(second.stdout).removeprefix("leading with token ")) > first_token
+        assert first_line(first.stderr).startswith("not leading: the lock is lost")
+        wait_for_two_candidates()
 
 
 def test_lines_for_cmake_are_those_of_the_daemon() -> None:

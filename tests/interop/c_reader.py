@@ -43,6 +43,7 @@ class Result(NamedTuple):
     is_hit: bool
     miss_reason: str
     error: str
+    create_revision: int
 
 
 @dataclass
@@ -76,9 +77,9 @@ class CReader:
             assert is_acquire == "1"
             on_load(int(index))
             reply = self._send("")
-        code, digits, revision, is_hit, reason, error = reply.split("\t")
+        code, digits, revision, created, is_hit, reason, error = reply.split("\t")
         value = bytes.fromhex(digits) if int(code) == kv.KV_OK else None
-        return Result(int(code), value, int(revision), is_hit == "1", reason, error)
+        return Result(int(code), value, int(revision), is_hit == "1", reason, error, int(created))
 
     def wait_for_hit(self, key: bytes, max_age_ms: int = LONG_MS) -> Result:
         results = []

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from tests.interop.c_library import CLibrary
 from tests.interop.c_programs import SOURCES
 
-KV_CONFLICT, KV_BAD_REPLY = -1, -3
+KV_CONFLICT, KV_BAD_REPLY, KV_LOCK_TIMEOUT, KV_LOCK_LOST = -1, -3, -4, -5
 KV_STORE_PREFIX = 1
 
 TIME_LIMIT = 120.0
@@ -30,8 +30,12 @@ class Result(NamedTuple):
         fields = (item.split(",") for item in self.output.split())
         return [
             (bytes.fromhex(key), None if value == "-" else bytes.fromhex(value), int(revision))
-            for key, value, revision in fields
+            for key, value, revision, _ in fields
         ]
+
+    @property
+    def create_revisions(self) -> list[int]:
+        return [int(item.rpartition(",")[2]) for item in self.output.split()]
 
 
 class CStore:

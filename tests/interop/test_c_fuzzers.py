@@ -33,6 +33,7 @@ from tests.interop.c_operations import (
     receive_record,
 )
 from tests.interop.c_programs import SOURCES
+from tests.interop.c_store import KV_CONFLICT, KV_LOCK_TIMEOUT
 from tests.kvstore.cluster import Kvd
 from tests.kvstore.hotcache.in_memory_cache import FAR, InMemoryCache
 from tests.kvstore.kvctl.scripted_server import HEADER, error, item, members_at, status_fields
@@ -54,7 +55,8 @@ PROCEDURES = {
     for procedure in (*kv.KV_V1.procedures, *admin.ADMIN_V1.procedures)
 }
 GETADDR = 100000, 3
-KV_CONFLICT = -1
+FAKE_LEASE = b"~40e0e0e0e0e0e0e0"
+"""The end of a lock's key, given the random numbers of fake_network.c."""
 SECOND_XID = (5).to_bytes(4)
 
 
@@ -111,8 +113,10 @@ def make_repeatable(value: Any, name: str = "") -> Any:
         return tuple(map(make_repeatable, value))
     if isinstance(value, str):
         return re.sub(r"\w*\d\w*", "1", value)
+    if isinstance(value, bytes):
+        return re.sub(rb"~[0-9a-f]{16}$", FAKE_LEASE, value)
     if isinstance(value, int) and (value > 1000 or name in {"value", "uptime_ms", "age_ms"}):
-        return int(name != "age_ms")
+        return {"age_ms": 0, "ttl_ms": 3_600_000}.get(name, 1)  # a lock must not expire at once
     return value
 
 
@@ -137,7 +141,7 @@ def record(operations: Operations, directory: Path) -> dict[str, list[bytes]]:
     def run(name: str, **variables: str) -> list[bytes]:
         replies.clear()
         code, text = operations.run(name, address, WITNESS=node.server, **variables)
-        assert code in {kv.KV_OK, KV_CONFLICT}, text
+        assert code in {kv.KV_OK, KV_CONFLICT, KV_LOCK_TIMEOUT}, text
         # Most of a status is counters, on which most mutations would otherwise be wasted.
         return replies.copy() if variables else [SHORT_STATUS, *replies[1:]]
 
@@ -183,6 +187,7 @@ def unusual_inputs(names: list[str], recordings: dict[str, list[bytes]]) -> list
         script("watch", 0, status, step(action=SIGNAL), probe),
         script("watch", 0, status, step(action=SEND), step(events, ANSWER_PREVIOUS)),
         script("watch_until_signal", 0, status, step(action=SEND), probe),
+        script("lock_in_vain", 0, *map(step, recordings["lock_in_vain"])),
         script("list", 0, status, step(recordings["call_range"][-1], REPEAT)),
     ]
     inputs += [script("get", 0, status, step(value[6:], action, 3)) for action in range(REFUSE)]
@@ -201,7 +206,7 @@ def test_replies(instrumented: CLibrary, operations: Operations, tmp_path: Path)
     inputs = [
         bytes([number, 0]) + b"".join(map(step, recordings[name]))
         for number, name in enumerate(names)
-        if name in recordings
+        if name in recordings and name != "lock_in_vain"  # whose calls depend on the clock
     ]
     files = write_inputs(tmp_path, inputs + unusual_inputs(names, recordings))
     output = run_fuzzer(program, tmp_path, *files[: len(inputs)], PRINT_CODES="1")

@@ -57,6 +57,28 @@ def test_read_has_the_revision(client: CStore, cluster: Cluster) -> None:
     assert client.call("read", b"\0k") == client.call("get", b"\0k") == missing
 
 
+def test_items_have_their_create_revision(client: CStore) -> None:
+    client.call("watch-after", int(client.call("put", b"other", b"v").output))
+    first, _ = (int(client.call("put", b"k", value).output) for value in (b"1", b"2"))
+    for command in ("read", "list"):
+        assert client.call(command, b"k").create_revisions == [first]
+    client.call("delete", b"k")
+    assert client.call("watch", b"k", 0, HOUR_MS).create_revisions == [first, first, 0]
+
+
+def test_items_keep_the_layout_of_the_first_release(library: CLibrary, tmp_path: Path) -> None:
+    """Programs that were compiled with that header use this library through the same soname."""
+    fields = ("next", "key", "value", "key_size", "value_size", "revision")
+    checks = (f"offsetof(struct old, {name}) == offsetof(kv_store_item, {name})" for name in fields)
+    (source := tmp_path / "layout.c").write_text(f"""
+        #include <kv_store.h>
+        struct old {{ void *next, *key, *value; size_t key_size, value_size; uint64_t revision; }};
+        _Static_assert({" && ".join(checks)}, "append new fields");
+        int main(void) {{}}
+        """)
+    library.link("layout", source)
+
+
 def test_watch_without_flags_is_for_one_key(client: CStore) -> None:
     client.call("watch-after", int(client.call("put", b"k", b"0").output))
     client.call("put", b"k2", b"1")

@@ -55,8 +55,8 @@ static void get(const char *hex, unsigned max_age_ms)
     for (size_t i = 0; item != NULL && i < item->value_size; i++)
         printf("%02hhx", item->value[i]);
     const char *reason = kv_store_miss_reason(store);
-    printf("\t%" PRIu64 "\t%d\t%s\t%s\n", item ? item->revision : 0, *reason == '\0', reason,
-           kv_store_error(store));
+    printf("\t%" PRIu64 "\t%" PRIu64 "\t%d\t%s\t%s\n", item ? item->revision : 0,
+           item ? item->create_revision : 0, *reason == '\0', reason, kv_store_error(store));
     free(item);
 }
 

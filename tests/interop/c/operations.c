@@ -73,6 +73,27 @@ static int lose_registration(kv_store *store)
     return register_key(store) || kv_store_delete(store, KEY);
 }
 
+/* An operation that has failed may have left its key in the queue. */
+static int break_lock(kv_store *store)
+{
+    kv_store_item *holder;
+    int code;
+    while ((code = kv_store_lock_holder(store, KEY, &holder)) == KV_OK) {
+        kv_lease_revoke_args arguments = {.lease = strtoull(strchr(holder->key, '~') + 1, NULL, 16)};
+        free(holder);
+        CHECK(kv_store_call_lease_revoke(store, &arguments, NULL) == KV_OK);
+    }
+    return code != KV_NOT_FOUND;
+}
+
+static int take_lock(kv_store *store)
+{
+    kv_store_lock *lock = NULL;
+    int code = break_lock(store) || kv_store_lock_acquire(store, KEY, VALUE, TTL_MS, 0, &lock);
+    free(lock);
+    return code;
+}
+
 /* ------------------------------------------------------------------------------- kv_store.h */
 
 static int get(kv_store *store)
@@ -139,6 +160,32 @@ static int unregister(kv_store *store) { return kv_store_unregister(store, LEASE
 static int register_first(kv_store *store)
 {
     return kv_store_register(store, KEY, VALUE, TTL_MS, &(uint64_t) {0});
+}
+
+static int use_lock(kv_store *store, uint64_t wait_ms)
+{
+    kv_store_lock *lock = UNSET;
+    int code = kv_store_lock_acquire(store, KEY, VALUE, TTL_MS, wait_ms, &lock);
+    CHECK((code == KV_OK) == (lock != NULL));
+    if (code == KV_OK) {
+        check_bytes(lock->key, lock->key_size);
+        code = kv_store_lock_renew(store, lock);
+    }
+    if (code == KV_OK)
+        return kv_store_lock_release(store, lock);
+    CHECK(code != KV_LOCK_LOST || kv_store_lock_remaining_ms(lock) == 0);
+    free(lock); /* a release would replace the error */
+    return code;
+}
+
+static int lock_at_once(kv_store *store) { return use_lock(store, 0); }
+static int lock_in_vain(kv_store *store) { return use_lock(store, 30); }
+
+static int read_holder(kv_store *store)
+{
+    kv_store_item *holder = UNSET;
+    int code = kv_store_lock_holder(store, KEY, &holder);
+    return free_items(code, holder);
 }
 
 /* ------------------------------------------------------------------------------- kv_store_call.h */
@@ -219,6 +266,9 @@ const struct operation OPERATIONS[] = {
     CHANGE(renew, register_key),
     {"renew_lost", renew, lose_registration, KV_OK, true},
     CHANGE(unregister, register_key),
+    {"lock_at_once", lock_at_once, break_lock, KV_OK, true},
+    {"lock_in_vain", lock_in_vain, take_lock, KV_LOCK_TIMEOUT, true},
+    READ(read_holder, take_lock),
     READ(call_status, NULL),
     READ(call_get, put_key),
     CHANGE(call_put, put_key),
@@ -240,7 +290,7 @@ const size_t OPERATION_COUNT = sizeof OPERATIONS / sizeof *OPERATIONS;
 int run_operation(const struct operation *operation, kv_store *store)
 {
     int code = operation->run(store);
-    CHECK(code >= KV_BAD_REPLY);
+    CHECK(code >= KV_LOCK_LOST);
     CHECK((code == KV_OK) == (strlen(kv_store_error(store)) == 0));
     CHECK(!kv_store_may_have_happened(store) || (code != KV_OK && operation->is_write));
     check_bytes(kv_store_miss_reason(store), strlen(kv_store_miss_reason(store)));

@@ -27,6 +27,8 @@ static int64_t time_limit(const struct operation *operation, size_t step_count)
         limit_ms *= step_count + 1;
     if (strncmp(operation->name, "renew", 5) == 0) /* and so has the put of a key that is gone */
         limit_ms *= 2;
+    if (strncmp(operation->name, "lock", 4) == 0) /* and each step from the grant to the release */
+        limit_ms *= 12;
     return (limit_ms + is_watch * watch_ms + operation->is_write * 2 * REVOKE_MS) * MILLISECONDS;
 }
 

@@ -33,6 +33,7 @@ static const char *servers;
 static kv_store_options options;
 static int open_errno, puts_each;
 static uint64_t watch_revision, lease;
+static kv_store_lock *lock;
 static pid_t fixed_pid;
 
 /* ------------------------------------------------------------------------------- the system */
@@ -138,6 +139,7 @@ static int get_items(const char *command, const struct word *words)
     kv_store_item *items = &(kv_store_item) {0};
     uint64_t revision = UINT64_MAX;
     int code = IS("read") ? kv_store_read(store, BYTES(words[0]), &items)
+             : IS("holder") ? kv_store_lock_holder(store, BYTES(words[0]), &items)
              : IS("list") ? kv_store_list(store, BYTES(words[0]), &items, &revision)
              : kv_store_watch(store, BYTES(words[0]), words[1].number, &watch_revision, words[2].number,
                               &items);
@@ -148,7 +150,7 @@ static int get_items(const char *command, const struct word *words)
         printf(",%s", item->value ? "" : "-");
         if (item->value != NULL)
             print_hex(item->value, item->value_size);
-        printf(",%" PRIu64 " ", item->revision);
+        printf(",%" PRIu64 ",%" PRIu64 " ", item->revision, item->create_revision);
     }
     free(items);
     return code;
@@ -164,6 +166,30 @@ static int put(const char *command, const struct word *words)
                                &revision);
     assert((code == KV_OK) == (revision != 0));
     printf("%" PRIu64, revision);
+    return code;
+}
+
+/* ------------------------------------------------------------------------------- locks */
+
+/* Print the fencing token and the key. */
+static int acquire(const struct word *words)
+{
+    assert(lock == NULL);
+    lock = &(kv_store_lock) {0};
+    int code = kv_store_lock_acquire(store, BYTES(words[0]), BYTES(words[1]), words[2].number,
+                                     words[3].number, &lock);
+    assert((code == KV_OK) == (lock != NULL));
+    if (lock != NULL) {
+        printf("%" PRIu64 " ", lock->revision);
+        print_hex(lock->key, lock->key_size);
+    }
+    return code;
+}
+
+static int release(void)
+{
+    int code = kv_store_lock_release(store, lock);
+    lock = NULL;
     return code;
 }
 
@@ -238,6 +264,15 @@ static int misuse(void)
     REJECTS(kv_store_delete_if(store, NULL, 0, 1));
     REJECTS(kv_store_register(store, "k", 1, "v", 1, 1000, NULL));
     REJECTS(kv_store_register(store, "k", 1, "v", 1, 0, &number));
+    REJECTS(kv_store_lock_acquire(store, NULL, 1, "v", 1, 1000, 0, &lock));
+    REJECTS(kv_store_lock_acquire(store, NULL, 0, "v", 1, 1000, 0, &lock));
+    REJECTS(kv_store_lock_acquire(store, "k", 1, NULL, 1, 1000, 0, &lock));
+    REJECTS(kv_store_lock_acquire(store, "k", 1, "v", 1, 0, 0, &lock));
+    REJECTS(kv_store_lock_acquire(store, "k", 1, "v", 1, UINT64_MAX, 0, &lock));
+    REJECTS(kv_store_lock_acquire(store, "k", 1, "v", 1, 1000, 0, NULL));
+    REJECTS(kv_store_lock_renew(store, NULL));
+    REJECTS(kv_store_lock_holder(store, NULL, 1, &items));
+    REJECTS(kv_store_lock_holder(store, "k", 1, NULL));
     REJECTS(kv_store_call(store, 0, &(kv_status_args) {0}, &reply));
     REJECTS(kv_store_call(store, 1000, &(kv_status_args) {0}, &reply));
     REJECTS(kv_store_call(store, KV_STATUS, NULL, &reply));
@@ -307,6 +342,8 @@ static void prepare(const char *command, uint64_t number)
     sigemptyset(&signals);
     if (IS("watch-after")) {
         watch_revision = number;
+    } else if (IS("remaining")) {
+        printf("%" PRIu64, kv_store_lock_remaining_ms(lock));
     } else if (IS("errno")) {
         printf("%d", store ? 0 : open_errno);
     } else if (IS("concurrent")) {
@@ -343,7 +380,7 @@ static int run(const char *command, const struct word *words)
 {
     if (IS("get"))
         return get(words[0]);
-    if (IS("read") || IS("list") || IS("watch"))
+    if (IS("read") || IS("list") || IS("watch") || IS("holder"))
         return get_items(command, words);
     if (IS("put") || IS("put-ttl") || IS("put-if"))
         return put(command, words);
@@ -355,6 +392,12 @@ static int run(const char *command, const struct word *words)
         return kv_store_register(store, BYTES(words[0]), BYTES(words[1]), words[2].number, &lease);
     if (IS("unregister"))
         return kv_store_unregister(store, lease);
+    if (IS("acquire"))
+        return acquire(words);
+    if (IS("renew"))
+        return kv_store_lock_renew(store, lock);
+    if (IS("release"))
+        return release();
     if (IS("txn"))
         return transact(words[0]);
     if (IS("poll"))
@@ -412,6 +455,7 @@ int main(int argc, char **argv)
             free(words[i].bytes);
     }
     free(line);
+    free(lock); /* as if the holder had crashed */
     kv_store_close(store);
     store = NULL; /* so that LeakSanitizer reports whatever is left */
 }

@@ -4,7 +4,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -13,6 +13,7 @@ import pytest
 
 from kvstore import errors
 from kvstore._generated import kv
+from kvstore.client.calls.call_runner import clock
 from kvstore.kvctl.base.exit_codes import exit_code_for
 from rpcgen_py import TlsOptions
 from tests.interop import c_store
@@ -29,6 +30,7 @@ _LIBRARY = {
     "watch",
     "ttl",
     "register",
+    "lock",
     "max_age",
     "large",
     "tls",
@@ -42,8 +44,8 @@ OPERATIONS: dict[str, set[str]] = {
 }
 """Each client's operations besides get and put. A scenario skips a client that lacks one it needs.
 
-A "handle" keeps state between calls, and "large" values don't fit on a command line. Locks, range
-deletes and the local clock of a lease exist only in Python, and are tested in tests/kvstore/client.
+A "handle" keeps state between calls, and "large" values don't fit on a command line. Range deletes
+exist only in Python, and are tested in tests/kvstore/client.
 """
 
 PATIENCE = 60.0
@@ -92,6 +94,18 @@ Poll = Callable[[float], list[Entry]]
 """A watch: it waits for some seconds, and returns the changes of whole revisions."""
 
 
+class Held(NamedTuple):
+    """An acquired lock."""
+
+    key: str
+    revision: int
+    remaining: Callable[[], float]
+    """Returns the seconds until the lock is lost, unless it is renewed."""
+    keep: Callable[[], bool]
+    """Does what a holder has to do as it works, and returns whether it still has the lock."""
+    release: Callable[[], object]
+
+
 class Client:
     """The operations, of which a subclass implements those in `OPERATIONS`.
 
@@ -116,6 +130,16 @@ class Client:
         raise NotImplementedError
 
     def register(self, key: str, value: str, ttl: float) -> AbstractContextManager[object]:
+        raise NotImplementedError
+
+    def acquire(
+        self, name: str, value: str = "", *, ttl: float = 600, wait: float = PATIENCE
+    ) -> Held | None:
+        """Return None if the lock is not free in time. A client holds one lock at most."""
+        raise NotImplementedError
+
+    def holder(self, name: str) -> Entry | None:
+        """Return the key and the value of a lock's holder, with its fencing token."""
         raise NotImplementedError
 
     def check_health(self) -> None:
@@ -151,6 +175,7 @@ def _converted_errors() -> Iterator[None]:
 class PythonClient(Client):
     def __init__(self, store: Any, options: Options) -> None:
         self._store, self._options = store, options
+        self.releases = ExitStack()
 
     @_converted_errors()
     def get(self, key: str) -> str | None:
@@ -202,6 +227,30 @@ class PythonClient(Client):
         return registration
 
     @_converted_errors()
+    def acquire(
+        self, name: str, value: str = "", *, ttl: float = 600, wait: float = PATIENCE
+    ) -> Held | None:
+        held = self._store.lock(encode(name), value=encode(value), ttl=ttl).acquire(timeout=wait)
+        if held is None:
+            return None
+        self.releases.callback(held.release)
+        remaining = held.keeper.remaining
+        return Held(
+            decode(held.key),
+            held.revision,
+            lambda: remaining(clock()),
+            lambda: not held.lost,
+            held.release,
+        )
+
+    @_converted_errors()
+    def holder(self, name: str) -> Entry | None:
+        item = self._store.election(encode(name)).leader()
+        if item is None:
+            return None
+        return Entry(decode(item.key), decode(item.value), item.create_revision)
+
+    @_converted_errors()
     def check_health(self) -> None:
         self._store.status()
 
@@ -221,8 +270,9 @@ def open_python(
             for name, value in variables.items():
                 patch.setenv(name, value)
             store = connect(servers, timeout=timeout, **arguments)
-        with store:
-            yield PythonClient(store, options)
+        client = PythonClient(store, options)
+        with store, client.releases:
+            yield client
 
 
 # ---------------------------------------------------------------------- C
@@ -309,6 +359,28 @@ class CClient(Client):
                 is_stopped.set()
                 renewals.result()
         self._call("unregister")
+
+    def acquire(
+        self, name: str, value: str = "", *, ttl: float = 600, wait: float = PATIENCE
+    ) -> Held | None:
+        times = int(ttl * 1000), int(wait * 1000)
+        result = self._call("acquire", name, value, *times, accept=c_store.KV_LOCK_TIMEOUT)
+        if result.code:
+            return None
+        revision, key = result.output.split()
+        return Held(
+            decode(bytes.fromhex(key)),
+            int(revision),
+            lambda: int(self._store.call("remaining").output) / 1000,
+            lambda: self._store.call("renew").code != c_store.KV_LOCK_LOST,
+            lambda: self._call("release", accept=c_store.KV_LOCK_LOST),
+        )
+
+    def holder(self, name: str) -> Entry | None:
+        result = self._call("holder", name, accept=kv.KV_NOT_FOUND)
+        if result.code:
+            return None
+        return self._entries(result)[0]._replace(revision=result.create_revisions[0])
 
     def check_health(self) -> None:
         self._call("status")
