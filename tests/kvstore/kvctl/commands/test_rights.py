@@ -56,6 +56,7 @@ ROWS = (
     Row("ttl app/a", "read", "app/a"),
     Row("txn txn.json", "read write", "app/a"),
     Row("watch app/a --rev={newest} --count=1", "read", "app/a"),
+    Row("watch app/ --prefix --initial --count=1", "read", "app/"),
     Row("lease grant 600", "lease"),
     Row("lease revoke {lease}", "write lease", "leased"),
     Row("lease keepalive --once {lease}", "write lease", "leased"),
