@@ -1,7 +1,6 @@
 """Live views of the asyncio client.
 
-`AsyncView` is the mapping that users read. Its `_Follower` polls in the background, with a cursor
-that holds the keys (see `view_cursor`).
+A view's worker polls in the background, with a cursor that holds the keys (see `view_cursor`).
 """
 
 from collections.abc import Callable, Generator, ItemsView, Iterator, KeysView, Mapping, ValuesView
@@ -13,6 +12,7 @@ from typing import Any, Self, overload
 from _sunrpc_stdlib.forks import ForkAware, notice_fork, run_in_child
 from _sunrpc_stdlib.guards.callbacks import checked_callback
 from _sunrpc_stdlib.guards.unentered import Unentered
+from _sunrpc_stdlib.uwsgi import is_uwsgi_master
 from kvstore._generated import kv
 from kvstore.client.async_txn_and_watch import AsyncWatch
 from kvstore.client.base.validation import as_bytes
@@ -27,12 +27,10 @@ from rpcgen_py import rate_limited_logger
 
 log = rate_limited_logger("kvstore.client")
 
-type OnChange = Callable[[tuple[Event, ...]], object]
-
 _USAGE = "write `async with store.view(...) as view:`, or `view = await store.view(...).start()`"
 
 
-class AsyncView(Unentered, Mapping[bytes, Item]):
+class AsyncView(Unentered, ForkAware, Mapping[bytes, Item]):
     """A read-only mapping from keys to items that follows the store. Created by `AsyncStore.view`.
 
     Look up whole keys, including the prefix, as `str` or `bytes`. Each read sees whole
@@ -44,34 +42,49 @@ class AsyncView(Unentered, Mapping[bytes, Item]):
     raises `StoreClosedError` once the store was closed, and RuntimeError unless the view is open.
     """
 
+    pickle_error = AsyncFlowDriver.pickle_error
+    __hash__ = object.__hash__  # `ForkAware` keeps its objects in a set
+
     def __init__(
         self,
         driver: AsyncFlowDriver,
         keys: kv.kv_key_range,
         timeout: float,
-        on_change: OnChange | None,
+        on_change: Callable[[tuple[Event, ...]], object] | None,
     ) -> None:
         if on_change is not None:
             is_awaited = AsyncWorker.awaits_callback
             on_change = checked_callback("on_change", on_change, is_awaited=is_awaited)
-        self._prefix = keys.key
-        self._has_warned = False
-        self._follower = _Follower(driver, keys, timeout, on_change)
-        super().__init__("a view", _USAGE)
+        self._driver = driver
+        self._keys = keys
+        self._timeout = timeout
+        self._on_change = on_change
+        self._cursor = ViewCursor(keys)
+        self._watch: AsyncWatch | None = None
+        self._worker: AsyncWorker | None = None
+        self._needs_worker = self._has_warned = False
+        self._close_count = driver.close_count
+        self._stop_reason = f"was never entered; {_USAGE}"
+        """The end of the error message for a read, or "" while the view is open."""
+        ForkAware.__init__(self)
+        Unentered.__init__(self, "a view", _USAGE)
 
     def __repr__(self) -> str:
         """Show the prefix, but no values, which may be secret."""
-        return f"<{type(self).__name__} prefix={quote_key(self._prefix)}>"
+        return f"<{type(self).__name__} prefix={quote_key(self._keys.key)}>"
 
     @property
     def revision(self) -> int:
         """The revision of the store that the view shows. A restore can lower it."""
-        return self._follower.current_copy().version.revision
+        return self._current_copy().version.revision
 
     @property
     def is_connected(self) -> bool:
         """True if a node has confirmed in the last 3 seconds that the view is current."""
-        return self._follower.is_connected
+        with suppress(KvError, RuntimeError):
+            self._current_copy()
+            return self._is_open and clock() < self._cursor.confirmation_time + MAX_SILENCE
+        return False
 
     @overload
     def get(self, key: str | bytes, /) -> Item | None: ...
@@ -83,8 +96,8 @@ class AsyncView(Unentered, Mapping[bytes, Item]):
             key = key.encode("utf-8", "surrogateescape")
         elif key.__class__ is not bytes:
             key = as_bytes("key", key)
-        item = self._follower.current_copy().get(key)
-        if item is None and not (key.startswith(self._prefix) or self._has_warned):
+        item = self._current_copy().get(key)
+        if item is None and not (key.startswith(self._keys.key) or self._has_warned):
             self._has_warned = True
             log.warning("%r cannot have the key %s; include the prefix", self, quote_key(key))
         return default if item is None else item
@@ -101,7 +114,7 @@ class AsyncView(Unentered, Mapping[bytes, Item]):
 
     def __len__(self) -> int:
         """Return the number of keys."""
-        return self._follower.current_copy().version.size
+        return self._current_copy().version.size
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over the keys of the current revision."""
@@ -109,15 +122,15 @@ class AsyncView(Unentered, Mapping[bytes, Item]):
 
     def keys(self) -> KeysView[bytes]:
         """Return the keys of the current revision. Later changes do not affect the result."""
-        return self._follower.current_copy().snapshot().keys()
+        return self._current_copy().snapshot().keys()
 
     def values(self) -> ValuesView[Item]:
         """Return the items of the current revision. Later changes do not affect the result."""
-        return self._follower.current_copy().snapshot().values()
+        return self._current_copy().snapshot().values()
 
     def items(self) -> ItemsView[bytes, Item]:
         """Return the keys and items of the current revision, as `values` does."""
-        return self._follower.current_copy().snapshot().items()
+        return self._current_copy().snapshot().items()
 
     def __await__(self) -> Generator[Any, None, Self]:
         """Open the view, as `start` does."""
@@ -129,13 +142,24 @@ class AsyncView(Unentered, Mapping[bytes, Item]):
         Raises `KvError` if the keys cannot be read within the store's timeout.
         """
         self._mark_used()
-        await self._follower.start()
+        notice_fork()
+        if self._is_open:
+            return self
+        if is_uwsgi_master():
+            log.warning("a view in uWSGI's master can make workers hang or lag; add --lazy-apps")
+        close_count, cursor = self._driver.close_count, ViewCursor(self._keys)
+        await self._driver.drive(cursor.start(self._driver.runner, self._timeout))
+        self._cursor, self._close_count, self._stop_reason = cursor, close_count, ""
+        self._needs_worker = True
+        self._start_worker(cursor)
         return self
 
     def close(self) -> None:
         """Stop following. A running `on_change` continues, and can still read the view."""
-        self._mark_used()
-        self._follower.close()
+        notice_fork()
+        self._stop_reason = "is closed; read it inside its block"
+        if (watch := self._watch) is not None:
+            watch.close()
 
     async def __aenter__(self) -> Self:
         return await self.start()
@@ -143,134 +167,66 @@ class AsyncView(Unentered, Mapping[bytes, Item]):
     async def __aexit__(self, *_error: object) -> None:
         """Close the view, and wait up to the store's timeout for a running `on_change`."""
         self.close()
-        await self._follower.join()
+        if self._worker is not None:
+            await self._worker.join(self._timeout)
 
-
-class _Follower(ForkAware):
-    """The part of a view that runs in the background, and knows whether its keys may be read."""
-
-    pickle_error = AsyncFlowDriver.pickle_error
-
-    def __init__(
-        self,
-        driver: AsyncFlowDriver,
-        keys: kv.kv_key_range,
-        timeout: float,
-        on_change: OnChange | None,
-    ) -> None:
-        self._driver = driver
-        self._keys = keys
-        self._timeout = timeout
-        self._on_change = on_change
-        self._cursor = ViewCursor(keys)
-        self._watch: AsyncWatch | None = None
-        self._worker: AsyncWorker | None = None
-        self._close_count = driver.close_count
-        self._stop_reason = f"was never entered; {_USAGE}"
-        """The end of the error message for a read, or "" while the view is open."""
-        self._is_inherited = False
-        """True from a fork until this process has a worker."""
-        super().__init__()
-
-    def current_copy(self) -> KeyCopy:
-        """Return the keys for a read. Raises an error if they are no longer kept current."""
-        notice_fork()
-        if self._is_inherited:
-            self._resume()
-        cursor = self._cursor
-        if self._stop_reason or self._close_count != self._driver.close_count:
-            self._check_closed_read()
-        elif cursor.error is not None:
-            raise copy(cursor.error)  # each `raise` would add to the traceback of a shared one
-        return cursor.copy
-
-    def _check_closed_read(self) -> None:
-        if self._worker is not None and self._worker.is_caller:
-            return  # let `on_change` finish
-        if self._stop_reason:
-            raise RuntimeError(f"this view {self._stop_reason}")
-        raise StoreClosedError("the store of this view was closed; keep it open while you read")
+    def after_fork(self) -> None:
+        """Replace the worker, which does not exist in the child."""
+        self._worker = self._watch = None
+        self._needs_worker = self._is_open
+        if self._needs_worker:
+            # Any read starts the worker, but `on_change` may be all that the child uses.
+            run_in_child(lambda: self.is_connected)
 
     @property
     def _is_open(self) -> bool:
         return not self._stop_reason and self._close_count == self._driver.close_count
 
-    @property
-    def is_connected(self) -> bool:
-        with suppress(KvError, RuntimeError):
-            self.current_copy()
-            return self._is_open and clock() < self._cursor.confirmation_time + MAX_SILENCE
-        return False
-
-    async def start(self) -> None:
+    def _current_copy(self) -> KeyCopy:
+        """Return the keys for a read. Raises an error if they are no longer kept current."""
         notice_fork()
-        if self._is_open:
-            raise RuntimeError("this view is open already; call store.view for another one")
-        close_count, cursor = self._driver.close_count, ViewCursor(self._keys)
-        await self._driver.drive(cursor.start(self._driver.runner, self._timeout))
-        self._cursor, self._close_count, self._stop_reason = cursor, close_count, ""
-        self._is_inherited = False
-        try:
-            self._worker = AsyncWorker(partial(self._follow, cursor))
-        except BaseException:  # such as Ctrl-C, or too many threads
-            self.close()
-            raise
+        if self._stop_reason or self._close_count != self._driver.close_count:  # inlines `_is_open`
+            if self._worker is not None and self._worker.is_caller:
+                return self._cursor.copy  # let `on_change` finish
+            if self._stop_reason:
+                raise RuntimeError(f"this view {self._stop_reason}")
+            raise StoreClosedError("the store of this view was closed; keep it open while you read")
+        if self._needs_worker:
+            self._start_worker()
+        if (error := self._cursor.error) is not None:
+            raise copy(error)  # each `raise` would add to the traceback of a shared one
+        return self._cursor.copy
 
-    async def _follow(self, cursor: ViewCursor | None = None) -> None:
-        """Poll until the view ends or gets another cursor. Without one, continue the parent's."""
+    def _start_worker(self, cursor: ViewCursor | None = None) -> None:
+        """Start the thread or task. If that raises RuntimeError, the next read tries again."""
+        needs_worker, self._needs_worker = self._needs_worker, False  # only one thread gets True
+        try:
+            if needs_worker:
+                self._worker = AsyncWorker(partial(self._follow, cursor))
+        except RuntimeError as error:
+            self._needs_worker = True
+            raise RuntimeError(f"this view cannot follow in this process: {error}") from None
+
+    async def _follow(self, cursor: ViewCursor | None) -> None:
+        """Poll until the view ends or gets another cursor. Without one, continue the last one."""
         if cursor is None:
             cursor = self._cursor = ViewCursor(self._keys, self._cursor)
         watch = self._watch = AsyncWatch(self._driver, cursor, self._timeout, NO_RETRY)
+        poll = partial(watch._poll, may_share=False)  # noqa: SLF001 (`poll` reopens a closed store)
         try:
             while self._is_open and self._cursor is cursor:
-                if cursor.copy.version.unreported_events:
-                    await self._report(cursor.copy.version.unreported_events)
-                    cursor.copy.version.unreported_events = ()
-                else:
-                    with suppress(StoreClosedError):
-                        await watch._poll(  # noqa: SLF001 (`poll` would reopen a closed store)
-                            VIEW_POLL_SECONDS, NO_RETRY, self._close_count, may_share=False
-                        )
+                if (
+                    events := cursor.copy.version.unreported_events
+                ) and self._on_change is not None:
+                    try:
+                        await call_back(self._on_change, events)
+                    except Exception:
+                        log.exception("on_change failed")
+                cursor.copy.version.unreported_events = ()
+                with suppress(StoreClosedError):
+                    await poll(VIEW_POLL_SECONDS, NO_RETRY, self._close_count)
         except BaseException as error:
-            if self._is_open and self._cursor is cursor and not self._is_inherited:
+            if self._is_open and self._cursor is cursor and not self._needs_worker:
                 self._stop_reason = f"was stopped by {error!r}; open it again"
                 self._stop_reason += " in this event loop, or use kvstore.connect"  # asyncio only
             raise
-
-    async def _report(self, events: tuple[Event, ...]) -> None:
-        if self._on_change is not None:
-            try:
-                await call_back(self._on_change, events)
-            except Exception:
-                log.exception("on_change failed")
-
-    def after_fork(self) -> None:
-        """Replace the worker, which does not exist in the child."""
-        self._worker = self._watch = None
-        self._is_inherited = self._is_open
-        if self._is_inherited:
-            run_in_child(self._try_to_resume)
-
-    def _try_to_resume(self) -> None:
-        with suppress(RuntimeError):  # the next read tries again
-            self._resume()
-
-    def _resume(self) -> None:
-        """Start a worker in a forked child. With asyncio, that needs a running event loop."""
-        is_inherited, self._is_inherited = self._is_inherited, False  # only one thread gets True
-        if is_inherited and self._is_open:
-            try:
-                self._worker = AsyncWorker(self._follow)
-            except RuntimeError as error:
-                self._is_inherited = True
-                raise RuntimeError(f"this view cannot follow after the fork: {error}") from None
-
-    def close(self) -> None:
-        notice_fork()
-        self._stop_reason = "is closed; read it inside its block"
-        if (watch := self._watch) is not None:
-            watch.close()
-
-    async def join(self) -> None:
-        if self._worker is not None:
-            await self._worker.join(self._timeout)

@@ -31,7 +31,7 @@ SLOTTED = {
 
 NOT_CONSTRUCTED = {
     r"(Async)?(Connection|Election|HeldLock|Lease|Lock|Txn|View|Watch)|.*Store|TxnBranch"
-    r"|CallFuture|.*LockContext|Message.*": "users get it from a function, and never call its constructor",
+    r"|CallFuture|.*LockContext|Message.*": "users get it from a function, and never construct it",
     r"Registration|Kerberos.*": "its constructor needs rpcbind or gssapi",
 }
 """Patterns of classes whose example is turned into an object of a subclass, instead of built."""
