@@ -8,24 +8,30 @@ import asyncio
 import inspect
 import subprocess
 from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, redirect_stdout
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import kvstore
 from benchmarks.everyday.measure import Cost, Side, Use, measure
 from benchmarks.everyday.stores import TTL, TXN_SIZE, Store, encode
+from examples.store import worker
+
+INCREMENTS = 10
+"""The increments of each client that contends for a key. The workers have this number, too."""
 
 
 class Job(NamedTuple):
-    """An operation on a key or a prefix. `size` counts the value's bytes, or the keys."""
+    """An operation on a key or a prefix. `size` counts the value's bytes, keys or clients."""
 
     operation: str
     key: str
     size: int
     label: str
+    is_wait: bool = False
 
 
 Client = Callable[[Job], Side | None]
@@ -35,7 +41,7 @@ Client = Callable[[Job], Side | None]
 def pair_up(interface: str, peer: str, ours: Client, theirs: Client, job: Job) -> Iterator[Use]:
     """Yield the use for a job, if both clients can do it."""
     if (our_side := ours(job)) and (their_side := theirs(job)):
-        yield Use(interface, job.operation, job.label, peer, our_side, their_side)
+        yield Use(interface, job.operation, job.label, peer, our_side, their_side, job.is_wait)
 
 
 @dataclass
@@ -52,8 +58,8 @@ class Clients:
 
     def ours(self, store: Store, *, is_blocking: bool) -> Client:
         """Return one of our Python clients."""
-        methods = _Ours(store, self.values, self.keys)
-        self.runner.run(methods.open(is_blocking=is_blocking))
+        methods = (_OursBlocking if is_blocking else _OursAsync)(store, self.values, self.keys)
+        self.runner.run(methods.open(kvstore.connect if is_blocking else kvstore.connect_async))
         self.stack.callback(lambda: self.runner.run(methods.close()))
         return self._in_python(methods)
 
@@ -82,22 +88,22 @@ class Clients:
     def worker(self, program: Path, server: str, store: Store) -> Client:
         """Start a compiled worker that calls `server`."""
         command, pipe = [program, server, self.values], subprocess.PIPE
-        worker = self.stack.enter_context(
+        process = self.stack.enter_context(
             subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
         )
-        assert worker.stdout is not None
-        read_line = worker.stdout.readline
+        assert process.stdout is not None
+        read_line = process.stdout.readline
         operations = read_line().split()
         assert operations, f"{program.name} has not started"
 
         def run(job: Job, count: int) -> None:
             revision = store.first_revisions.get(job.key, 0)
-            print(job.operation, job.key, job.size, revision, count, file=worker.stdin, flush=True)
+            print(job.operation, job.key, job.size, revision, count, file=process.stdin, flush=True)
             if not read_line():
                 raise RuntimeError(f"{program.name}: {job.operation} has failed")
 
         def side(job: Job, count: int) -> Cost:
-            return measure(partial(run, job, count), [worker.pid, *store.pids])
+            return measure(partial(run, job, count), [process.pid, *store.pids])
 
         return lambda job: partial(side, job) if job.operation in operations else None
 
@@ -109,6 +115,7 @@ class _Methods:
         self.store = store
         self._values = values.read_bytes()
         self._keys = keys
+        self._clients: list[Any] = []
 
     def _value(self, job: Job) -> bytes:
         return self._values[: job.size]
@@ -131,14 +138,14 @@ async def _take(count: int, items: Any) -> None:
 class _Ours(_Methods):
     """The operations with `kvstore.connect` or `kvstore.connect_async`."""
 
-    async def open(self, *, is_blocking: bool) -> None:
-        connect = kvstore.connect if is_blocking else kvstore.connect_async
+    async def open(self, connect: Callable[..., Any]) -> None:
         # The section `cache` measures shared memory, which a key that is read so often would reach.
         self._connect = partial(connect, self.store.address, timeout=60, local_cache=False)
         self._client = await _result(self._connect())
 
     async def close(self) -> None:
-        await _result(self._client.close())
+        for client in self._client, *self._clients:
+            await _result(client.close())
 
     async def connect(self, job: Job) -> None:
         client = await _result(self._connect())
@@ -182,18 +189,69 @@ class _Ours(_Methods):
         grant = await _result(self._client.lease_grant(TTL))
         await _result(self._client.lease_revoke(grant.lease))
 
+    async def increment(self, job: Job) -> None:
+        await _result(self._client.increment(job.key))
+
+
+class _OursBlocking(_Ours):
+    """The operations that differ with `kvstore.connect`."""
+
+    _lease = 0
+
     async def lock(self, job: Job) -> None:
-        lock = self._client.lock(job.key)
-        if isinstance(lock, AbstractAsyncContextManager):
-            async with lock:
-                pass
-        else:
-            with lock:
-                pass
+        with self._client.lock(job.key):
+            pass
+
+    async def view(self, job: Job) -> None:
+        with self._client.view(prefix=job.key) as view:
+            assert len(view) == job.size
+
+    async def contend(self, job: Job) -> None:
+        def count(client: kvstore.Store) -> None:
+            for _ in range(INCREMENTS):
+                client.increment(job.key)
+
+        self._clients = self._clients or [self._connect() for _ in range(job.size)]
+        with ThreadPoolExecutor(job.size) as pool:
+            list(pool.map(count, self._clients))
+
+    async def queue(self, job: Job) -> None:
+        self._lease = self._lease or self._client.lease_grant(TTL).lease
+        value = self._value(job)
+        revision = self._client.put(job.key, value).revision
+        item = kvstore.Item(job.key.encode(), value, revision, revision, 1, 0)
+        with redirect_stdout(None):
+            worker.try_job(self._client, cast("kvstore.Lease", self._lease), item)
+
+
+class _OursAsync(_Ours):
+    """The operations that differ with `kvstore.connect_async`."""
+
+    async def lock(self, job: Job) -> None:
+        async with self._client.lock(job.key):
+            pass
+
+    async def cancel_on_loss(self, job: Job) -> None:
+        async with self._client.lock(job.key, cancel_on_loss=True):
+            pass
+
+    async def view(self, job: Job) -> None:
+        async with self._client.view(prefix=job.key) as view:
+            assert len(view) == job.size
+
+    async def contend(self, job: Job) -> None:
+        async def count(client: kvstore.AsyncStore) -> None:
+            for _ in range(INCREMENTS):
+                await client.increment(job.key)
+
+        self._clients = self._clients or [await _result(self._connect()) for _ in range(job.size)]
+        await asyncio.gather(*map(count, self._clients))
 
 
 class _Aetcd(_Methods):
     """The operations with aetcd."""
+
+    _lease = 0
 
     async def open(self) -> None:
         self._client = await self._connect()
@@ -207,7 +265,8 @@ class _Aetcd(_Methods):
         return client
 
     async def close(self) -> None:
-        await self._client.close()
+        for client in self._client, *self._clients:
+            await client.close()
 
     async def connect(self, job: Job) -> None:
         client = await self._connect()
@@ -259,6 +318,44 @@ class _Aetcd(_Methods):
     async def lock(self, job: Job) -> None:
         async with self._client.lock(job.key.encode()):
             pass
+
+    cancel_on_loss = lock  # aetcd doesn't notice a loss
+
+    async def view(self, job: Job) -> None:
+        items = await self._client.get_prefix(job.key.encode())
+        assert len({item.key: item for item in items}) == job.size
+        revision = items.header.revision + 1
+        await (await self._client.watch_prefix(job.key.encode(), start_revision=revision)).cancel()
+
+    async def increment(self, job: Job, client: Any = None) -> None:
+        """Add 1 with compare-and-swap. A failed attempt returns the value for the next one."""
+        key, client = job.key.encode(), client or self._client
+        build, item, succeeded = client.transactions, await client.get(key), False
+        value, revision = (item.value, item.mod_revision) if item else (b"0", 0)
+        while not succeeded:
+            unchanged, put = build.mod(key) == revision, build.put(key, b"%d" % (int(value) + 1))
+            succeeded, (result,) = await client.transaction([unchanged], [put], [build.get(key)])
+            if not succeeded:
+                value, revision = result[0][0], result[0][1].mod_revision
+
+    async def contend(self, job: Job) -> None:
+        async def count(client: Any) -> None:
+            for _ in range(INCREMENTS):
+                await self.increment(job, client)
+
+        self._clients = self._clients or [await self._connect() for _ in range(job.size)]
+        await asyncio.gather(*map(count, self._clients))
+
+    async def queue(self, job: Job) -> None:
+        """Queue a job, claim it and complete it, as our example does."""
+        self._lease = self._lease or (await self._client.lease(TTL)).id
+        key, build = job.key.encode(), self._client.transactions
+        claim, run = worker.claim_key(key), self._client.transaction
+        revision = (await self._client.put(key, self._value(job))).header.revision
+        unchanged, put = build.mod(key) == revision, build.put(claim, b"", self._lease)
+        assert (await run([unchanged, build.create(claim) == 0], [put], []))[0]
+        deletes = [build.delete(key), build.delete(claim)]
+        assert (await run([unchanged, build.create(claim) == revision + 1], deletes, []))[0]
 
 
 class _Json(_Methods):

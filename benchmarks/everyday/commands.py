@@ -90,6 +90,8 @@ class Commands:
             f"watch --prefix {prefix} --rev={store.first_revisions[prefix]}"
             for store in (self.kvd, self.etcd)
         )
+        initial = f"watch --prefix {prefix} --initial --count={count}"
+        yield self._use("watch --initial", size, initial, get)
         size = f"{count:,} changes"
         yield self._use("watch", size, f"{ours} --count={count}", theirs, lines=(0, 3 * count))
 
@@ -121,6 +123,7 @@ class Commands:
         size = "100 B"
         yield self._use("put", size, f"put {key} {value}")
         yield self._use("put -- K V", size, f"put -- {key} {value}")
+        yield self._use("incr", "1 key", "incr visits", "put visits 1")
         yield self._use("get", size, f"get {key}")
         yield self._use("get -o json", size, f"get {key} -w json")
         ours = f"--server {self.kvd.address} get {key}"

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 import kvstore
 from benchmarks.c_library.build import link_with_library
-from benchmarks.everyday import lifecycle, rpc
-from benchmarks.everyday.clients import Clients, Job, pair_up
+from benchmarks.everyday import lifecycle, rpc, standby
+from benchmarks.everyday.clients import INCREMENTS, Clients, Job, pair_up
 from benchmarks.everyday.commands import Commands
 from benchmarks.everyday.measure import Comparison, Use, compare
 from benchmarks.everyday.stores import (
@@ -39,7 +39,8 @@ NOTE = """\
 A ratio divides our time by the peer's, so **lower is better**. The time is the CPU time of client
 and servers together, except for waits, which are marked with *. Each store has three nodes, and
 clients call the leader. With etcd's API, the same client calls kvd and etcd. "On etcd" is one kvd
-in front of three members. The inputs were drawn with `SEED={seed}`."""
+in front of three members. etcd has no increment, so its clients loop with compare-and-swap, and
+`etcdctl` only puts. The inputs were drawn with `SEED={seed}`."""
 
 
 class Sizes(NamedTuple):
@@ -128,6 +129,7 @@ def _built_in_uses(directory: Path, random: Random, sizes: Sizes) -> Iterator[Us
             ("etcd's API in JSON", "etcd"): (clients.json(kvd), clients.json(etcd)),
         }
         yield from _writing_commands(commands, sizes)
+        yield from standby.uses(etcd, random)
         for job in _jobs(sizes):
             for names, pair in pairs.items():
                 yield from pair_up(*names, *pair, job)
@@ -189,12 +191,16 @@ def _writing_commands(commands: Commands, sizes: Sizes) -> Iterator[Use]:
 def _jobs(sizes: Sizes) -> Iterator[Job]:
     """Yield the clients' jobs. Large writes come last, because they make the nodes compact."""
     for count in sizes.few, sizes.many:
-        for operation in "watch", "list", "get_many":
+        for operation in "watch", "list", "get_many", "view":
             yield Job(operation, _prefix(count), count, f"{count:,} keys")
     for count in 2, TXN_SIZE:
         yield Job("txn", "txn/", count, f"{count} keys")
     yield Job("lease", "unused", 0, "1 lease")
     yield Job("lock", "lock", 0, "1 lock")
+    yield Job("cancel_on_loss", "lock", 0, "1 lock")
+    yield Job("queue", "jobs/todo/1", 100, "1 job")
+    yield Job("increment", "counter", 1, "1 client")
+    yield Job("contend", "counter", 16, f"16 clients, {INCREMENTS} increments each", is_wait=True)
     for label, size in VALUE_SIZES.items():
         for operation in "put_delete", "put_ttl", "put", "get", "update", "connect":
             yield Job(operation, f"value{size}", size, label)

@@ -3,12 +3,13 @@
  * then reads lines of OPERATION KEY SIZE REVISION COUNT, and prints an empty line after each.
  */
 #include <inttypes.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "kv_store.h"
 
-enum { TTL_MS = 3600000, TIMEOUT_MS = 60000 };
+enum { TTL_MS = 3600000, TIMEOUT_MS = 60000, INCREMENTS = 10, MAX_CLIENTS = 16 };
 static const char *server;
 static kv_store *store;
 static char values[1 << 20], key[100];
@@ -96,12 +97,46 @@ static void watch(void)
               && changes != NULL);
 }
 
+static void lock(void)
+{
+    kv_store_lock *held;
+    check(kv_store_lock_acquire(store, KV_STRING(key), "", 0, TTL_MS, TIMEOUT_MS, &held) == KV_OK);
+    check(kv_store_lock_release(store, held) == KV_OK);
+}
+
+static void increment(void)
+{
+    check(kv_store_increment(store, KV_STRING(key), 1, NULL) == KV_OK);
+}
+
+static void *count_up(void *client)
+{
+    for (int i = 0; i < INCREMENTS; i++)
+        check(kv_store_increment(client, KV_STRING(key), 1, NULL) == KV_OK);
+    return NULL;
+}
+
+static void contend(void)
+{
+    static kv_store *clients[MAX_CLIENTS];
+    pthread_t threads[MAX_CLIENTS];
+    check(size <= MAX_CLIENTS);
+    for (size_t i = 0; i < size; i++) {
+        if (clients[i] == NULL)
+            clients[i] = open_store();
+        check(pthread_create(&threads[i], NULL, count_up, clients[i]) == 0);
+    }
+    for (size_t i = 0; i < size; i++)
+        pthread_join(threads[i], NULL);
+}
+
 static const struct operation {
     const char *name;
     void (*run)(void);
 } operations[] = {
     {"connect", connect_and_get}, {"get", get},   {"put", put},     {"put_ttl", put_ttl}, {"update", update},
-    {"put_delete", put_delete},   {"list", list}, {"watch", watch}, {NULL, NULL},
+    {"put_delete", put_delete},   {"list", list}, {"watch", watch}, {"lock", lock},       {"increment", increment},
+    {"contend", contend},         {NULL, NULL},
 };
 
 int main(int argc, char **argv)

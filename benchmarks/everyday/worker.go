@@ -6,15 +6,19 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strconv"
+	"sync"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 )
 
-const ttl = 3600
+const ttl, increments = 3600, 10
 
 var (
 	ctx           = context.Background()
 	client        *clientv3.Client
+	contenders    []*clientv3.Client
 	values, key   string
 	size          int
 	firstRevision int64
@@ -69,6 +73,50 @@ var operations = map[string]func(){
 		_, err := client.Revoke(ctx, grant())
 		check(err)
 	},
+	"lock": func() { // with a lease of its own, as each of our locks has
+		session, err := concurrency.NewSession(client)
+		check(err)
+		check(concurrency.NewMutex(session, key).Lock(ctx))
+		check(session.Close())
+	},
+	"increment": func() { increment(client) },
+	"contend": func() {
+		for len(contenders) < size {
+			contenders = append(contenders, open())
+		}
+		var group sync.WaitGroup
+		for _, contender := range contenders {
+			group.Add(1)
+			go func(source *clientv3.Client) {
+				defer group.Done()
+				for i := 0; i < increments; i++ {
+					increment(source)
+				}
+			}(contender)
+		}
+		group.Wait()
+	},
+}
+
+// increment adds 1 with compare-and-swap. A failed attempt returns the value for the next one.
+func increment(source *clientv3.Client) {
+	first, err := source.Get(ctx, key)
+	check(err)
+	for items := first.Kvs; ; {
+		value, revision := 0, int64(0)
+		for _, item := range items {
+			value, err = strconv.Atoi(string(item.Value))
+			check(err)
+			revision = item.ModRevision
+		}
+		reply, err := source.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revision)).
+			Then(clientv3.OpPut(key, strconv.Itoa(value+1))).Else(clientv3.OpGet(key)).Commit()
+		check(err)
+		if reply.Succeeded {
+			return
+		}
+		items = reply.Responses[0].GetResponseRange().Kvs
+	}
 }
 
 func check(err error) {
