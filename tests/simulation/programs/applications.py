@@ -37,7 +37,6 @@ OUTAGE_ERRORS = (
     errors.NodeUnreachableError, errors.NoQuorumError, errors.NoSpaceError, errors.NotLeaderError,
     errors.SessionExpiredError, errors.StaleNodeError, errors.StoreClosedError,
     errors.UnavailableError, errors.UnknownResultError,
-    errors.UnsupportedError,  # for deletes, until the cluster has raised its feature level
 )  # fmt: skip
 """The errors that faults may cause in any call. Each other error needs a reason in the model."""
 
@@ -263,6 +262,18 @@ async def update(app: Application) -> None:
         for revision in ledger.revisions_of(tag):
             app.record_write(revision)
             ledger.expect("updates", result, check(revision))
+
+
+async def increment(app: Application) -> None:
+    """Count in a key that nobody else uses, so that its value is the number of executions."""
+    ledger = app.ledger
+    key, total = b"own/" + ledger.new_tag(), 0
+    for _ in range(2):
+        with ledger.write("increment", lambda old=total: int(_value(ledger.item(key)) or 0) > old):
+            total = await app.store.increment(key)
+        item = ledger.item(key)
+        ledger.expect("increments", (b"%d" % total, total), (item.value, item.key_version))
+    ledger.expect("increments", total, 2)
 
 
 async def recreate(app: Application) -> None:

@@ -27,7 +27,7 @@ THEMES: dict[str, tuple[Program, ...]] = {
     "writes": (
         applications.put, applications.put_many, applications.transact, applications.delete,
         lease_programs.manage_lease, lease_programs.put_with_ttl, applications.close,
-        applications.update, applications.recreate,
+        applications.update, applications.recreate, applications.increment,
     ),
     "reads": (
         *WRITERS, applications.get, applications.get_many, applications.read_range,

@@ -129,6 +129,15 @@ async def test_unsent_change_goes_to_next_leader() -> None:
     assert reply.header.node_id == 3
 
 
+async def test_change_that_the_leader_does_not_know_is_refused() -> None:
+    _, _, member_calls, service = two_nodes()
+    member_calls.error = NotSentError("node 1 does not accept calls now")
+    member_calls.feature_level = lambda _: 1
+    result = (await call_service(service, "KV_INCREMENT")).result
+    assert (result.code, result.error.executed) == (kv.KV_UNSUPPORTED, kv.KV_EXECUTED_NO)
+    assert len(member_calls.calls) == 1
+
+
 async def test_new_leader_executes_pending_change() -> None:
     _, follower, member_calls, service = two_nodes()
     follower.leader_id = None

@@ -211,6 +211,9 @@ def test_full_etcd_tells_what_it_has_stored_and_deletes(etcd_cluster: StartEtcd)
     with EtcdKvd(etcd) as node, kvstore.connect(node.server, timeout=60) as store:
         asyncio.run(fill(node.server))
         assert [item.key for item in store.range(prefix="", keys_only=True)] == sorted(keys)
+        with pytest.raises(errors.NoSpaceError) as full:
+            store.increment("visits")
+        assert not full.value.may_have_executed
         assert store.delete(all=True).deleted == len(keys)
 
 
