@@ -37,7 +37,7 @@
 extern "C" {
 #endif
 
-#define KV_STORE_VERSION 100 /* of this header: major * 10000 + minor * 100 + patch */
+#define KV_STORE_VERSION 200 /* of this header: major * 10000 + minor * 100 + patch */
 int kv_store_version(void);  /* of the library that is loaded */
 
 /* The codes. Positive ones are those of kv.x, which lists a few rare ones, too. */
@@ -46,6 +46,7 @@ int kv_store_version(void);  /* of the library that is loaded */
 #define KV_INVALID 2       /* an argument is wrong, such as an empty key or a NULL pointer */
 #define KV_TOO_LARGE 3     /* a key or a value exceeds its limit */
 #define KV_COMPACTED 4     /* a watch or a list needs changes that are gone; list the keys again */
+#define KV_UNSUPPORTED 6   /* a node is too old for the call; upgrade the cluster */
 #define KV_WRONG_CLUSTER 8 /* every node now belongs to another cluster; a new store would use that */
 #define KV_DENIED 9        /* the policy forbids it, the password is wrong, or TLS fails with every node */
 #define KV_NO_SPACE 19     /* the cluster is full; deletes still work */
@@ -121,7 +122,7 @@ typedef struct kv_store_item {
     const char *key, *value;    /* each followed by a NUL; in a watch, a NULL value means a delete */
     size_t key_size, value_size;
     uint64_t revision;        /* of the key's last write */
-    uint64_t create_revision; /* of the write that created the key; 0 for a delete */
+    uint64_t create_revision; /* of the write that created the key; 0 for a delete. Since 0.2.0. */
 } kv_store_item;
 
 /*
@@ -202,6 +203,13 @@ int kv_store_put_ttl(kv_store *store, const void *key, size_t key_size, const vo
  */
 int kv_store_put_if(kv_store *store, const void *key, size_t key_size, uint64_t if_revision,
                     const void *value, size_t value_size, uint64_t ttl_ms, uint64_t *revision);
+
+/*
+ * Add `by` to the signed 64-bit decimal number in a key, atomically. A missing key counts as 0, and a key
+ * keeps its TTL. `*value` (may be NULL) is the sum, or 0 after an error. If the key has any other value, or
+ * the sum overflows, the code is KV_INVALID and nothing changes. You need the rights `read` and `write`.
+ */
+int kv_store_increment(kv_store *store, const void *key, size_t key_size, int64_t by, int64_t *value);
 
 /* Delete a key, or return KV_NOT_FOUND if it does not exist. */
 int kv_store_delete(kv_store *store, const void *key, size_t key_size);

@@ -42,7 +42,8 @@ int kv_store_call(kv_store *store, unsigned procedure, const void *arguments, vo
     X(status, KV_STATUS) X(get, KV_GET) X(put, KV_PUT) X(delete, KV_DELETE) X(range, KV_RANGE)       \
     X(txn, KV_TXN) X(watch, KV_WATCH) X(compact, KV_COMPACT) X(lease_grant, KV_LEASE_GRANT)          \
     X(lease_revoke, KV_LEASE_REVOKE) X(lease_keepalive, KV_LEASE_KEEPALIVE)                          \
-    X(lease_ttl, KV_LEASE_TTL) X(lease_list, KV_LEASE_LIST) X(session_open, KV_SESSION_OPEN)
+    X(lease_ttl, KV_LEASE_TTL) X(lease_list, KV_LEASE_LIST) X(session_open, KV_SESSION_OPEN)   \
+    X(increment, KV_INCREMENT)
 
 #define KV_STORE_DEFINE(name, procedure)                                                             \
     static inline int kv_store_call_##name(kv_store *store, const kv_##name##_args *arguments,       \

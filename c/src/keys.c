@@ -289,6 +289,19 @@ int kv_store_put_if(kv_store *store, const void *key, size_t key_size, uint64_t 
     return any_put(store, key, key_size, value, value_size, &if_revision, ttl_ms, revision);
 }
 
+int kv_store_increment(kv_store *store, const void *key, size_t key_size, int64_t by, int64_t *value)
+{
+    kv_increment_args arguments = {.increment = {OPAQUE(key, key_size), by}};
+    void *reply = NULL;
+    int code = begin(store, key, key_size, false, true);
+    if (code == KV_OK)
+        code = retry_call(&store->client, KV_INCREMENT, &arguments, &reply);
+    if (value != NULL)
+        *value = code == KV_OK ? RESULT(increment, reply)->ok.value : 0;
+    free(reply);
+    return code;
+}
+
 int kv_store_delete(kv_store *store, const void *key, size_t key_size)
 {
     kv_delete_args arguments = {.deletion.keys.key = OPAQUE(key, key_size)};

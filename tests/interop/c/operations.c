@@ -147,6 +147,7 @@ WRITE(put_ttl, kv_store_put_ttl, KEY, VALUE, TTL_MS)
 WRITE(put_if, kv_store_put_if, KEY, key_revision, VALUE, 0)
 WRITE(put_if_absent, kv_store_put_if, KEY, 0, VALUE, TTL_MS)
 
+static int increment(kv_store *store) { return kv_store_increment(store, KV_STRING("count"), 1, NULL); }
 static int delete_key(kv_store *store) { return kv_store_delete(store, KEY); }
 static int delete_if(kv_store *store) { return kv_store_delete_if(store, KEY, key_revision); }
 
@@ -212,6 +213,7 @@ CALL_WITH(status, .header.hops = 0)
 CALL_WITH(get, .key = BYTES("k"))
 CALL_WITH(put, .put = {.key = BYTES("k"), .flags = KV_PREVIOUS})
 CALL_WITH(delete, .deletion = {.keys.key = BYTES("k"), .flags = KV_PREVIOUS})
+CALL_WITH(increment, .increment = {BYTES("count"), -2})
 CALL_WITH(range, .range = {.keys = all_keys, .limit = 2})
 CALL_WITH(txn, .txn.success = {3, steps})
 CALL_WITH(watch, .ranges = {1, &all_keys}, .position.revision = key_revision, .wait_ms = watch_ms,
@@ -260,6 +262,7 @@ const struct operation OPERATIONS[] = {
     CHANGE(put_ttl, NULL),
     CHANGE(put_if, put_key),
     {"put_if_absent", put_if_absent, put_key, KV_CONFLICT, true},
+    CHANGE(increment, NULL),
     CHANGE(delete_key, put_key),
     CHANGE(delete_if, put_key),
     CHANGE(register_first, NULL),
@@ -274,6 +277,7 @@ const struct operation OPERATIONS[] = {
     CHANGE(call_put, put_key),
     CHANGE(put_without_reply, NULL),
     CHANGE(call_delete, put_key),
+    CHANGE(call_increment, NULL),
     READ(call_range, put_keys),
     CHANGE(call_txn, put_key),
     READ(call_watch, put_key),

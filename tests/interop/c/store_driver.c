@@ -169,6 +169,15 @@ static int put(const char *command, const struct word *words)
     return code;
 }
 
+static int increment(const struct word *words)
+{
+    int64_t value = 1;
+    int code = kv_store_increment(store, BYTES(words[0]), (int64_t) words[1].number, &value);
+    assert(code == KV_OK || value == 0);
+    printf("%" PRId64, value);
+    return code;
+}
+
 /* ------------------------------------------------------------------------------- locks */
 
 /* Print the fencing token and the key. */
@@ -259,6 +268,8 @@ static int misuse(void)
     REJECTS(kv_store_put_ttl(store, "k", 1, NULL, 1, 1000, NULL));
     REJECTS(kv_store_put_ttl(store, "k", 1, "v", 1, UINT64_MAX, NULL));
     REJECTS(kv_store_put_if(store, NULL, 1, 0, "v", 1, 0, NULL));
+    REJECTS(kv_store_increment(store, NULL, 1, 1, NULL));
+    REJECTS(kv_store_increment(store, "", 0, 1, NULL));
     REJECTS(kv_store_delete(store, NULL, 1));
     REJECTS(kv_store_delete(store, "", 0));
     REJECTS(kv_store_delete_if(store, NULL, 0, 1));
@@ -384,6 +395,8 @@ static int run(const char *command, const struct word *words)
         return get_items(command, words);
     if (IS("put") || IS("put-ttl") || IS("put-if"))
         return put(command, words);
+    if (IS("increment"))
+        return increment(words);
     if (IS("delete"))
         return kv_store_delete(store, BYTES(words[0]));
     if (IS("delete-if"))

@@ -26,6 +26,7 @@ _LIBRARY = {
     "handle",
     "delete",
     "conditions",
+    "increment",
     "list",
     "watch",
     "ttl",
@@ -122,6 +123,9 @@ class Client:
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         raise NotImplementedError
 
+    def increment(self, key: str, by: int = 1) -> int:
+        raise NotImplementedError
+
     def items(self, prefix: str) -> list[Entry]:
         raise NotImplementedError
 
@@ -193,6 +197,10 @@ class PythonClient(Client):
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         condition = {} if if_revision is None else {"if_revision": if_revision}
         return bool(self._store.delete(encode(key), **condition))
+
+    @_converted_errors()
+    def increment(self, key: str, by: int = 1) -> int:
+        return int(self._store.increment(encode(key), by))
 
     @_converted_errors()
     def items(self, prefix: str) -> list[Entry]:
@@ -324,6 +332,9 @@ class CClient(Client):
         if if_revision is not None:
             return not self._call("delete-if", key, if_revision).code
         return not self._call("delete", key, accept=kv.KV_NOT_FOUND).code
+
+    def increment(self, key: str, by: int = 1) -> int:
+        return int(self._call("increment", key, by).output)
 
     def items(self, prefix: str) -> list[Entry]:
         return self._entries(self._call("list", prefix))

@@ -70,6 +70,28 @@ class RealEngine(ExitStack):
 
         return self.shared(name, start)
 
+    @property
+    def guarded_node(self) -> Kvd:
+        """A lone node with the rules of `POLICY`."""
+        with self._lock:
+            if not (file := self.directory / "policy.toml").exists():
+                file.write_text(POLICY)
+        return self.lone_node("guarded", f"--initial-policy={file}")
+
+
+POLICY = """
+[[allow]]
+operations = ["read", "write", "lease"]
+prefixes = ["all/"]
+
+[[allow]]
+operations = ["read", "lease"]
+prefixes = ["read/"]
+
+[[allow]]
+operations = ["write", "lease"]
+prefixes = ["write/"]
+"""
 
 QUICK_ELECTION = ("--heartbeat-interval=20", "--election-timeout=100")
 """Flags with which etcd's only member elects itself soon after its start."""

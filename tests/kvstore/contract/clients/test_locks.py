@@ -2,9 +2,7 @@
 
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from pathlib import Path
 
 import pytest
 
@@ -28,20 +26,6 @@ from tests.kvstore.contract.clients.scenes import (
     scenario,
     wait_until,
 )
-
-POLICY = """
-[[allow]]
-operations = ["read", "write", "lease"]
-prefixes = ["all/"]
-
-[[allow]]
-operations = ["read", "lease"]
-prefixes = ["read/"]
-
-[[allow]]
-operations = ["write", "lease"]
-prefixes = ["write/"]
-"""
 
 
 def queue(scene: Scene) -> list[kvstore.Item]:
@@ -150,12 +134,7 @@ def test_invalid_name_or_value_calls_nobody(scene: Scene) -> None:
 
 @scenario("lock", on=REAL)
 def test_lock_needs_all_three_rights(scene: Scene) -> None:
-    def write_policy(directory: Path) -> AbstractContextManager[Path]:
-        (file := directory / "policy.toml").write_text(POLICY)
-        return nullcontext(file)
-
-    file = scene.engine.shared("policy", write_policy)
-    client = scene.connect(scene.engine.lone_node("guarded", f"--initial-policy={file}").server)
+    client = scene.connect(scene.engine.guarded_node.server)
     for prefix in ("read/", "write/", "other/"):
         with fails(errors.PermissionDeniedError):
             client.acquire(prefix + scene.key)
