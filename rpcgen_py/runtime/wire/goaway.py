@@ -9,8 +9,11 @@ made, so clients that match replies by xid drop it (RFC 5531 §9).
     1 byte     1 if the server has started any call
     1 byte     1 if all the calls that it has started have finished
 
-Other clients fail on any xid that they don't expect. So if no reply follows, the message goes out
-as a fragment of a record that never ends, and they see only that the connection was closed.
+A client asks for the message with the low bits of its first xid on a connection. Others get only
+EOF, because they may take any data on an idle connection for a sign that it is still open.
+
+One in 4,096 of them asks by chance, and may fail on an xid that it doesn't expect. So if no reply
+follows, the message goes out as a fragment of a record that never ends.
 """
 
 from typing import Final
@@ -18,6 +21,8 @@ from typing import Final
 from rpcgen_py.runtime.wire.record_marking import LAST
 
 _HIGH_BIT: Final = 1 << 31
+_LOW_BITS: Final = 0xFFF  # the other 20 stay random, about as many as in libtirpc's xids
+_REQUEST: Final = 0x6A7
 _BODY: Final = bytes.fromhex("00000001 00000000 00000000 00000000 00000005") + b"GOAWAY"
 
 GOAWAY_SIZE: Final = 4 + len(_BODY) + 2
@@ -28,6 +33,16 @@ NO_CALL: Final = -1
 
 KEEPALIVE_XID: Final = b"\r\n\r\n"
 """The xid of all keepalive calls. It says nothing about their order, so it is never named."""
+
+
+def requesting_xid(xid: int) -> int:
+    """Return an xid soon after this one that asks for GOAWAY."""
+    return ((xid | _LOW_BITS) + 1 + _REQUEST) & 0xFFFFFFFF
+
+
+def is_requesting(xid: bytes) -> bool:
+    """Return whether the first xid on a connection asks for GOAWAY."""
+    return int.from_bytes(xid) & _LOW_BITS == _REQUEST
 
 
 def pack_goaway(last_xid: bytes, *, has_finished: bool, is_final: bool) -> bytes:

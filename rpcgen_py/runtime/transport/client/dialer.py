@@ -290,4 +290,5 @@ class Dialer:
                 session = await start_tls(waiter, sock, named, tls, settings.program, deadline)
             # No verifier covers GOAWAY, so a forged one could make a protected call run twice.
             settings.core.trusts_goaway = settings.protecting_auth is None or session is not None
+            settings.core.request_goaway()
             return sock, session

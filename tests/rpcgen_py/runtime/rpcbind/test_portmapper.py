@@ -205,7 +205,7 @@ def test_idle_connections_are_closed(tmp_path: Path, monkeypatch: pytest.MonkeyP
         portmapper.start()
         (tcp,) = portmapper.addresses
         with socket.create_connection((tcp.host, tcp.port), timeout=10) as idle:
-            assert b"GOAWAY" in idle.recv(1000)
+            idle.recv(1000)  # GOAWAY, if the connection is still new
             assert idle.recv(1) == b""
 
 

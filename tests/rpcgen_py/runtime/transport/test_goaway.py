@@ -16,7 +16,7 @@ from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentE
 from rpcgen_py.runtime.protocol.client_core import ClientCore
 from rpcgen_py.runtime.transport.server.listeners import Listener
 from rpcgen_py.runtime.transport.server.stream import ServerStreamBase
-from rpcgen_py.runtime.wire.goaway import GOAWAY_SIZE, pack_goaway
+from rpcgen_py.runtime.wire.goaway import GOAWAY_SIZE, is_requesting, pack_goaway
 from sunrpc_calc._generated.calc import CALC_V2, CALC_V2AsyncClient, operands
 from tests.rpcgen_py.runtime.transport import callbacks, harness
 from tests.rpcgen_py.runtime.transport.harness import (
@@ -322,14 +322,57 @@ def test_order_of_calls_survives_wrapping_xids(first_xid):
 def test_client_that_waits_for_each_reply_gets_no_other_record(serving):
 
     with serving() as (server, service, address), raw_socket(address) as peer:
-        call = request(HOLD, b"x", xid=7)
+        call = request(HOLD, b"x", xid=0x6A7)
         peer.sendall(call)
         wait_until(lambda: service.held)
         stopping = begin_stop(server, address)
         service.release_all()
         stopping.result(STEP_TIMEOUT)
-        unfinished = bytes.fromhex("00000020 80000007 00000001 00000000 00000000 00000000 00000005")
+        unfinished = bytes.fromhex("00000020 800006a7 00000001 00000000 00000000 00000000 00000005")
         assert read_to_end(peer) == echo_of(call[4:]) + unfinished + b"GOAWAY\1\1"
+
+
+@pytest.mark.parametrize("ending", ["stop", "idle"])
+@pytest.mark.parametrize("at", [TCP, TLS])
+def test_client_of_0_1_0_finds_only_eof(serving, at, ending, monkeypatch):
+    """Before a call, it reads once, and takes any data for a sign that the connection is open."""
+    monkeypatch.setattr(ClientCore, "request_goaway", lambda core: setattr(core, "_xid", 0x6A5))
+    monkeypatch.setattr("rpcgen_py.runtime.tls.session.requesting_xid", lambda _: 1)
+    monkeypatch.setattr(ClientCore, "report_gap", lambda *_: None)
+    monkeypatch.setattr("rpcgen_py.runtime.transport.client.blocking.link._MAX_DRAIN_READS", 1)
+    monkeypatch.setattr("rpcgen_py.runtime.transport.client.blocking.link.CHECK_AFTER", -1)
+    options = {"idle_timeout": 0.2} if ending == "idle" else {}
+    with (
+        serving(at, **options) as (server, old, address),
+        harness.connecting("blocking", address) as client,
+    ):
+        client.send(SILENT, b"a")
+        client.send(SILENT, b"b")  # only the first xid asks for GOAWAY, so this one doesn't
+        wait_until(lambda: len(old.seen) == 2)
+        if ending == "stop":
+            server.stop()
+        wait_until(lambda: not server.connections)
+        server.stop()
+        with serving(address) as (_, new, _):
+            client.send(SILENT, b"c")
+            wait_until(lambda: new.seen)
+
+
+@pytest.mark.parametrize(("seconds", "size"), [(0, 0), (STEP_TIMEOUT, 4 + GOAWAY_SIZE)])
+def test_connection_without_calls_gets_goaway_only_while_new(serving, seconds, size, monkeypatch):
+    monkeypatch.setattr("rpcgen_py.runtime.transport.server.stream._FIRST_CALL_TIME", seconds)
+    with serving() as (server, _, address), raw_socket(address) as peer:
+        wait_until(lambda: server.connections)
+        server.stop()
+        assert len(read_to_end(peer)) == size
+
+
+@pytest.mark.parametrize("first_xid", [0, 0x6A8, 0xFFFFFFFF])
+def test_first_call_asks_for_goaway_even_after_a_keepalive(first_xid):
+    core = ClientCore(first_xid=first_xid)
+    core.request_goaway()
+    core.keepalive(ECHO)
+    assert is_requesting(core.encode(ECHO, b"")[1][4:8])
 
 
 @pytest.mark.parametrize("transport", ["tcp", "unix"])
@@ -394,7 +437,7 @@ def test_no_callback_follows_the_unfinished_record():
     with harness.new_server("uvloop" if "uvloop" in harness.LOOPS else "asyncio") as server:
         server.add(handler := callbacks.AsyncCallingBack())
         with raw_socket(str(server.listen(TCP))) as peer:
-            peer.sendall(ClientCore().encode(CALC_V2.SUBTRACT, bytes(16))[1])
+            peer.sendall(ClientCore(first_xid=0x6A7).encode(CALC_V2.SUBTRACT, bytes(16))[1])
             receive_call(peer)
             received, publishing = (
                 in_thread(lambda: read_to_end(peer)),
