@@ -36,8 +36,8 @@ def print(*values):
 """Makes a program wait for `resume` after each line of its output."""
 
 
-def recipe(heading: str, name: str = "recipes") -> str:
-    (program,) = blocks(section(page(name), heading), "python")
+def recipe(heading: str) -> str:
+    (program,) = blocks(section(page("recipes"), heading), "python")
     return program
 
 
@@ -195,12 +195,9 @@ def run_until_killed(start: Start, program: str) -> list[str]:
     return lines
 
 
-@pytest.mark.parametrize("where", [("## Counters", "recipes"), ("## Counters", "redis")])
-def test_counter_loses_no_increment(
-    store: kvstore.Store, start: Start, where: tuple[str, str]
-) -> None:
+def test_counter_loses_no_increment(store: kvstore.Store, start: Start) -> None:
     key = b"".join(AWKWARD_KEYS)[:8192]
-    lines = run_until_killed(start, recipe(*where).replace('"visits"', repr(key)))
+    lines = run_until_killed(start, recipe("## Counters").replace('"visits"', repr(key)))
     assert 0 <= int(store.get(key).value) - len(lines) <= 2  # each may die before it prints
 
 

@@ -71,7 +71,7 @@ def test_table_of_redis_commands(shell: Terminal) -> None:
 def test_table_of_redis_py_calls(tmp_path: Path, redis_port: int) -> None:
     redis = pytest.importorskip("redis", reason="needs redis-py")
     pairs = re.findall(r"^\| `(r\.[^`]+)` \| `([^`]+)`", REDIS, re.MULTILINE)
-    assert len(pairs) == 8
+    assert len(pairs) == 9
     with (
         redis.Redis(port=redis_port) as old,
         Kvd(tmp_path) as node,
