@@ -265,15 +265,15 @@ async def update(app: Application) -> None:
 
 
 async def increment(app: Application) -> None:
-    """Count in a key that nobody else uses, so that its value is the number of executions."""
+    """Count the executions in a key that nobody else uses: downwards, since tags count upwards."""
     ledger = app.ledger
     key, total = b"own/" + ledger.new_tag(), 0
     for _ in range(2):
-        with ledger.write("increment", lambda old=total: int(_value(ledger.item(key)) or 0) > old):
-            total = await app.store.increment(key)
+        with ledger.write("increment", lambda old=total: int(_value(ledger.item(key)) or 0) < old):
+            total = await app.store.increment(key, -1)
         item = ledger.item(key)
-        ledger.expect("increments", (b"%d" % total, total), (item.value, item.key_version))
-    ledger.expect("increments", total, 2)
+        ledger.expect("increments", (b"%d" % total, -total), (item.value, item.key_version))
+    ledger.expect("increments", total, -2)
 
 
 async def recreate(app: Application) -> None:

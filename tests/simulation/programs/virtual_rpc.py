@@ -156,7 +156,8 @@ class ServingMember(NodeMember):
             on_result(result)
 
     def feature_level(self, _node_id: int) -> int:
-        return FEATURE_LEVEL_MAX
+        """Return the level of the simulated release. Implements `MemberCalls.feature_level`."""
+        return FEATURE_LEVEL_MAX + 1
 
     def forward(
         self,

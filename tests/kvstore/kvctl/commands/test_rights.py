@@ -50,6 +50,7 @@ ROWS = (
     Row("get app/ --prefix", "read", "app/"),
     Row("del app/a", "write", "app/a"),
     Row("del app/ --prefix", "write", "app/"),
+    Row("incr app/n", "read write", "app/n"),
     Row("ls app/", "read", "app/"),
     Row("history app/a", "read", "app/a"),
     Row("ttl leased", "read lease", "leased"),
