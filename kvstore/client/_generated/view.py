@@ -26,7 +26,7 @@ from kvstore.errors import KvError, StoreClosedError
 from kvstore.item import Item, quote_key
 from rpcgen_py import rate_limited_logger
 
-log = rate_limited_logger("kvstore.client")
+log = rate_limited_logger("kvstore.client.view")
 
 _USAGE = "write `with store.view(...) as view:`, or `view = store.view(...).start()`"
 
@@ -63,6 +63,7 @@ class View(Unentered, ForkAware, Mapping[bytes, Item]):
         self._cursor = ViewCursor(keys)
         self._watch: Watch | None = None
         self._worker: Worker | None = None
+        self._parent_workers: tuple[object, ...] = ()
         self._needs_worker = self._has_warned = False
         self._close_count = driver.close_count
         self._stop_reason = f"was never entered; {_USAGE}"
@@ -169,6 +170,7 @@ class View(Unentered, ForkAware, Mapping[bytes, Item]):
 
     def after_fork(self) -> None:
         """Replace the worker, which does not exist in the child."""
+        self._parent_workers += (self._worker,)  # asyncio would log a task that is destroyed
         self._worker = self._watch = None
         self._needs_worker = self._is_open
         if self._needs_worker:
@@ -223,6 +225,6 @@ class View(Unentered, ForkAware, Mapping[bytes, Item]):
                 with suppress(StoreClosedError):
                     poll(VIEW_POLL_SECONDS, NO_RETRY, self._close_count)
         except BaseException as error:
-            if self._is_open and self._cursor is cursor and not self._needs_worker:
+            if self._is_open and self._cursor is cursor and self._watch is watch:
                 self._stop_reason = f"was stopped by {error!r}; open it again"
             raise

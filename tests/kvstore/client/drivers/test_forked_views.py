@@ -8,7 +8,7 @@ from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import python
 
 COMMON = """
-import asyncio, os, queue, signal, sys, threading, time, warnings
+import asyncio, gc, os, queue, signal, sys, threading, time, warnings
 import kvstore
 
 warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)
@@ -62,6 +62,7 @@ async def child(view):
     store.delete("k/old")
     while view:
         await asyncio.sleep(0.01)
+    gc.collect()  # must not destroy the parent's task
 
 async def main():
     async with kvstore.connect_async(sys.argv[1], timeout=60).view(prefix="k/") as view:
