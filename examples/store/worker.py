@@ -27,8 +27,8 @@ def do_job(job: kvstore.Item) -> None:
 
 
 def claim_key(key: bytes) -> bytes:
-    """Return the key that claims a job. A claim counts as its own claim, so it is never run."""
-    return BUSY + key[len(TODO) :]
+    """Return the key that claims a job."""
+    return BUSY + key.removeprefix(TODO)
 
 
 def try_job(store: kvstore.Store, lease: kvstore.Lease, job: kvstore.Item) -> None:
@@ -56,7 +56,8 @@ def work(store: kvstore.Store) -> None:
             for item in sorted(store.range(prefix="jobs/"), key=lambda item: item.mod_revision)
         }
         while True:
-            if job := next((items[key] for key in items if claim_key(key) not in items), None):
+            jobs = (item for key, item in items.items() if key.startswith(TODO))
+            if job := next((job for job in jobs if claim_key(job.key) not in items), None):
                 try_job(store, lease, job)  # whoever gets the job causes an event
             for event in events.poll():
                 items.pop(event.key, None)  # a job that is queued again goes to the back

@@ -128,7 +128,7 @@ class _Kvctl(CommandGroup):
         except KvError as error:
             _flush_after_failure()
             # The client may not have got as far as the write that `quick_call` has sent.
-            error.may_have_executed |= bool(sent_calls.keys() & {"KV_PUT", "KV_DELETE"})
+            error.may_have_executed |= bool(sent_calls.keys() - {"KV_GET", "KV_SESSION_OPEN"})
             # A lock's own writes expire with its lease, so their outcome does not matter.
             is_unknown = error.may_have_executed and not options.uses_command_exit_code
             code = exit_code_for(error)

@@ -3,9 +3,9 @@
 A killed process's lease is revoked, so that no test has to wait until it expires.
 """
 
-import ast
 import re
 import subprocess
+import textwrap
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -131,9 +131,9 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
     """The outage outlasts each default timeout, and every program calls the store in its work."""
     write = 'store.put("{}", "yes"); time.sleep(0.1)'
     programs = {
-        "follower": recipe("## Live configuration").replace(
-            "print(config)", "if config.get(b'settings/outage'): " + write.format("follower")
-        ),
+        "follower": recipe("## Live configuration")
+        .replace('if item := flags.get("flags/payments")', "while not time.sleep(0.1)")
+        .replace("print(item.text)", "if 'flags/outage' in flags: " + write.format("follower")),
         "leader": re.sub(r'print\("work.*', write.format("leader"), recipe("## Leader election")),
         "registered": re.sub(r"print\(.*", "input()", recipe("## Service registration")).replace(
             "services/web/host-a", "registered"
@@ -150,7 +150,7 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
             words = FORKED_PYTHON, "-c", "import time\n" + program
             processes[name] = stack.enter_context(started(*words, **options))
         store.put("jobs/todo/1", "before")
-        for key in "settings/colour", "leader", "registered", "worker":
+        for key in "flags/payments", "leader", "registered", "worker":
             assert within(TIMEOUT, lambda key=key: store.get(key)), key
         old_lease = store.election("scheduler").leader().lease
         node.kill()
@@ -159,7 +159,7 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
         node.start()
         for key in programs:
             store.delete(key)
-        store.put("settings/outage", "over")
+        store.put("flags/outage", "over")
         store.put("jobs/todo/2", "after")
         for key in programs:
             assert within(TIMEOUT, lambda key=key: store.get(key)), key
@@ -213,27 +213,8 @@ def test_transfer_is_atomic(store: kvstore.Store, start: Start) -> None:
     assert 0 <= max(balances) // 3 - len(lines) <= 2
 
 
-def test_live_configuration_outlasts_its_node(
-    node: Kvd, store: kvstore.Store, start: Start
-) -> None:
-    program = re.sub(r" +break.*", "", recipe("## Live configuration"))  # as the page says
-    follower = start(PAUSING_PRINT + program)
-    config = {b"settings/colour": "red"}
-    assert first_line(follower.stdout) == str(config)
-    node.kill()
-    node.start()
-    txn = store.txn()
-    txn.then.delete(config.popitem()[0])
-    for key in AWKWARD_KEYS:
-        config[b"settings/" + key[:8000]] = "x"
-        txn.then.put(b"settings/" + key[:8000], "x")
-    txn.commit()
-    resume(follower)
-    assert ast.literal_eval(first_line(follower.stdout)) == config
-
-
 WEB_WORKER = """
-import warnings
+import os, warnings
 
 # The tests turn warnings into errors, and since Python 3.15 `fork` raises this one.
 warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)
@@ -241,26 +222,25 @@ if os.fork():  # as gunicorn --preload does
     os.wait()
 while True:
     input()
-    print(flags["new-design"], flags["payments"], flush=True)
+    print([item.text for item in flags.values()], flush=True)
 """
 
 
-def test_feature_flags_outlast_their_node(node: Kvd, store: kvstore.Store, start: Start) -> None:
-    store.put("flags/new-design", "on")
-    store.put("flags/payments", b"\xff")
-    worker = start(recipe("## Feature flags").replace('print(flags["payments"])', WEB_WORKER))
+def test_live_configuration_outlasts_its_node(
+    node: Kvd, store: kvstore.Store, start: Start
+) -> None:
+    head, _ = recipe("## Live configuration").split("        if item")
+    worker = start(head + textwrap.indent(WEB_WORKER, " " * 8))
 
     def request() -> str:
         resume(worker)
         return first_line(worker.stdout)
 
-    assert within(TIMEOUT, lambda: request() == "True False")
-    store.put("flags/payments", "on")
-    assert within(TIMEOUT, lambda: request() == "True True")
-    node.stop()
+    assert request() == "['on']"
+    node.kill()
     try:
-        assert not within(3, lambda: request() != "True True")
+        assert request() == "['on']"
     finally:
         node.start()
-    store.delete("flags/payments")
-    assert within(TIMEOUT, lambda: request() == "True False")
+    store.put("flags/payments", "off")
+    assert within(TIMEOUT, lambda: request() == "['off']")

@@ -125,6 +125,12 @@ def test_jobs_run_oldest_first(store: kvstore.Store, start: Callable[[], Worker]
     wait_until_empty(store)
 
 
+def test_other_keys_are_no_jobs(store: kvstore.Store, start: Callable[[], Worker]) -> None:
+    store.put("jobs/next-id", "7")
+    store.put("jobs/todo/1", "job")
+    assert start().next_job() == "job"
+
+
 def test_each_job_runs_once(store: kvstore.Store, start: Callable[[], Worker]) -> None:
     for worker in start(), start(), start():
         worker.finish(20)

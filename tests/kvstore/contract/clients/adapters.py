@@ -41,7 +41,7 @@ OPERATIONS: dict[str, set[str]] = {
     "blocking": _LIBRARY,
     "asyncio": _LIBRARY,
     "c": _LIBRARY,
-    "kvctl": {"delete", "tls"},
+    "kvctl": {"delete", "increment", "tls"},
 }
 """Each client's operations besides get and put. A scenario skips a client that lacks one it needs.
 
@@ -430,7 +430,7 @@ sys.exit(kvctl())
 
 
 class Kvctl(Client):
-    """`kvctl get`, `put` and `del` with at most `--server`, so that they take the shortcut.
+    """`kvctl get`, `put`, `del` and `incr` with at most `--server`, so that they take the shortcut.
 
     Options become variables. The shortcut must notice those, and leave the call to the full client.
     """
@@ -466,3 +466,6 @@ class Kvctl(Client):
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         assert if_revision is None
         return {"0": False, "1": True}[str(self._run("del", "--", key))]
+
+    def increment(self, key: str, by: int = 1) -> int:
+        return int(self._run("incr", "--", key, *([] if by == 1 else [str(by)])))
