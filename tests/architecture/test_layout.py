@@ -27,7 +27,7 @@ QUOTED_NAME = re.compile(r"""["'`]((?:tests\.)?kvstore(?:\.[a-z_]\w*)+)""")
 PATH = re.compile(r"(?<![\w/.-])(?:tests/)?kvstore/[\w/]+(?:\.\w+)?(?!\.?[\w/{*])")
 
 EXCEPTIONS = {
-    *("kvstore.requests", "kvstore.slow_requests", "kvstore.x"),  # loggers
+    *("kvstore.client.view", "kvstore.requests", "kvstore.slow_requests", "kvstore.x"),  # loggers
     *("kvstore.admin.challenge", "kvstore.proved"),  # keys in the state of a connection
     *("kvstore.nothing", "kvstore/stray.key"),  # missing on purpose
     "kvstore.client.async_",  # a prefix
