@@ -1,5 +1,6 @@
 """The work queue as printed and as in the example, on both engines, under a policy."""
 
+import re
 import runpy
 import threading
 from collections.abc import Callable, Iterator
@@ -33,7 +34,7 @@ type Work = Callable[[kvstore.Store, Callable[[str], object]], None]
 
 def work_as_printed(store: kvstore.Store, do: Callable[[str], object]) -> None:
     (program,) = blocks(section(page("recipes"), "## Work queues"), "python")
-    program = program.partition("\nwith kvstore")[0].replace("while items:", "while True:")
+    program = re.sub(r"while any.*", "while True:", program.partition("\nwith kvstore")[0])
     exec(program, names := {})  # noqa: S102
     names["work"](store, do)
 
