@@ -94,9 +94,10 @@ async def test_error_of_a_cancelled_child_is_raised(store: AsyncStore) -> None:
         finally:
             raise LookupError
 
-    with pytest.RaisesGroup(LookupError):
+    with pytest.raises(ExceptionGroup) as excinfo:
         async with lock(store) as held, asyncio.TaskGroup() as group:
             group.create_task(fail(held))
+    assert [*map(type, excinfo.value.exceptions)] == [LookupError]
 
 
 async def test_loss_fails_the_task_group(store: AsyncStore) -> None:
@@ -104,9 +105,10 @@ async def test_loss_fails_the_task_group(store: AsyncStore) -> None:
         async with lock(store) as held:
             await lose(store, held)
 
-    with pytest.RaisesGroup(LockLostError):
+    with pytest.raises(ExceptionGroup) as excinfo:
         async with asyncio.TaskGroup() as group:
             group.create_task(hold())
+    assert [*map(type, excinfo.value.exceptions)] == [LockLostError]
 
 
 async def test_swallowed_cancellation_still_raises(store: AsyncStore) -> None:

@@ -257,6 +257,22 @@ rows(
     {"api LeaseGrantRequest.TTL": lambda t, v: t.ttl_of_lease(t.api("lease/grant", TTL=v)["ID"])},
 )
 
+# ---------------------------------------------------------------------- amounts
+
+
+def raw_increment(t: Target, by: int) -> int:
+    return t.rpc("KV_INCREMENT", increment=kv.kv_increment_op(next(t.names).encode(), by)).value
+
+
+rows(
+    kept(-INT64 - 1, -1, 0, INT64) | refused(-INT64 - 2, INT64 + 1),
+    {
+        "python increment(by)": lambda t, v: t.store.increment(next(t.names), v),
+        "kvctl incr by": lambda t, v: int(t.ctl(f"incr {next(t.names)} {v}")),
+        "rpc kv_increment_op.by": raw_increment,
+    },
+)
+
 # ---------------------------------------------------------------------- timeouts and ages
 
 # Nobody can wait for the end of a long timeout. The call must work, though, and no wait overflow.
@@ -281,6 +297,7 @@ TIMED_CALLS: dict[str, Attempt] = {
     "watch": lambda t, v: in_block(t.store.watch("k", timeout=v)),
     "put": lambda t, v: t.store.put("k", "v", timeout=v),
     "delete": lambda t, v: t.store.delete("k", timeout=v),
+    "increment": lambda t, v: t.store.increment("counter", timeout=v),
     "update": lambda t, v: t.store.update("k", lambda _: "v", timeout=v),
     "commit": lambda t, v: t.store.txn().when("k", key_version=0).commit(timeout=v),
     "compact": lambda t, v: t.store.compact(t.store.put("k", "v").revision, timeout=v),
