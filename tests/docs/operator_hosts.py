@@ -140,25 +140,25 @@ def kvd():
 
 
 def write_later_wheel(wheels: Path) -> None:
-    """Write the wheel of a fake release 0.2.0, which runs later_release.py as kvd."""
+    """Write the wheel of a fake release 99.0, which runs later_release.py as kvd."""
     (wheel_path,) = wheels.glob("*.whl")
     release = wheel_path.name.split("-")[1]
     files = {}
     with zipfile.ZipFile(wheel_path) as wheel:
         for name in wheel.namelist():
-            files[name.replace(f"-{release}.dist-info", "-0.2.0.dist-info")] = wheel.read(name)
+            files[name.replace(f"-{release}.dist-info", "-99.0.dist-info")] = wheel.read(name)
     for name in ("tests/kvstore/changes.py", "tests/kvstore/kvd/later_release.py"):
         files[name] = (PROJECT / name).read_bytes()
     files["later_kvd.py"] = KVD_MODULE.encode()
-    metadata = "sunrpc_kv-0.2.0.dist-info/"
+    metadata = "sunrpc_kv-99.0.dist-info/"
     for name, old, new in (
-        ("METADATA", rf"^Version: {release}$", "Version: 0.2.0"),
+        ("METADATA", rf"^Version: {release}$", "Version: 99.0"),
         ("entry_points.txt", r"^kvd = .*", "kvd = later_kvd:kvd"),
     ):
         text, count = re.subn(old, new, files[metadata + name].decode(), flags=re.MULTILINE)
         assert count == 1, name
         files[metadata + name] = text.encode()
     files[metadata + "RECORD"] = "".join(f"{name},,\n" for name in files).encode()
-    with zipfile.ZipFile(wheels / wheel_path.name.replace(release, "0.2.0"), "w") as wheel:
+    with zipfile.ZipFile(wheels / wheel_path.name.replace(release, "99.0"), "w") as wheel:
         for name, data in files.items():
             wheel.writestr(name, data)

@@ -18,6 +18,7 @@ from tests.docs.operator_hosts import (
 )
 from tests.docs.pages import Step, Terminal, blocks, page, section, steps
 from tests.kvstore.cluster import within
+from tests.recorded.versions import THIS_VERSION
 
 pytestmark = pytest.mark.slow
 
@@ -205,7 +206,7 @@ with kvstore.connect("host1:9001,host2:9001,host3:9001", tls=tls, timeout=30) as
 def test_upgrade_without_downtime(hosts: ServiceHosts) -> None:
     text = section(page("systemd"), "## Upgrade without downtime")
     (old,) = (step for step in steps(INSTALL) if "pip install" in step.command)
-    new = old._replace(command=old.command.replace("0.2.0", "0.3.0"))
+    new = old._replace(command=old.command.replace(THIS_VERSION, "99.0"))
     check, *upgrade = steps(section(text, "### Upgrade a node"))
     upgrade = [new, *upgrade]
     downgrade = [old, *steps(section(text, "### Roll back"))]
@@ -221,7 +222,7 @@ def test_upgrade_without_downtime(hosts: ServiceHosts) -> None:
         # On the first host, also roll back and upgrade again.
         for step in (*upgrade, *downgrade, *upgrade) if name == "host1" else upgrade:
             hosts.follow_step(name, step)
-        assert output_of(hosts.terminals[name], "/opt/sunrpc-kv/bin/kvd --version") == ["kvd 0.2.0"]
+        assert output_of(hosts.terminals[name], "/opt/sunrpc-kv/bin/kvd --version") == ["kvd 99.0"]
     assert within(
         60, lambda: output_of(host1, show_level.command) == [f'"feature_level": "{LEVEL + 1}"']
     )

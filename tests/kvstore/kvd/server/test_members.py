@@ -337,8 +337,9 @@ def check_removal_is_reported(node: Kvd, port: int) -> None:
     """Check that the node reports its removal everywhere, and does not start again."""
     assert within(60, lambda: REMOVAL_MESSAGE in readiness(port)[1]), readiness(port)
     assert readiness(port)[0] == 503
+    # The node is unready first, and rejects calls once it has recorded its removal on disk.
+    assert within(60, lambda: kvctl("status", server=node.server).returncode != 0)
     status = kvctl("status", server=node.server)
-    assert status.returncode != 0
     assert REMOVAL_MESSAGE in (status.stdout + status.stderr).decode()
     error_output = node.stop()
     assert node.process.returncode == 0
