@@ -198,7 +198,7 @@ def _jobs(sizes: Sizes) -> Iterator[Job]:
     yield Job("lease", "unused", 0, "1 lease")
     yield Job("lock", "lock", 0, "1 lock")
     yield Job("cancel_on_loss", "lock", 0, "1 lock")
-    yield Job("queue", "jobs/todo/1", 100, "1 job")
+    yield Job("queue", "jobs/1", 100, "1 job")
     yield Job("increment", "counter", 1, "1 client")
     yield Job("contend", "counter", 16, f"16 clients, {INCREMENTS} increments each", is_wait=True)
     for label, size in VALUE_SIZES.items():

@@ -1,13 +1,13 @@
-"""A worker that does the jobs below jobs/todo/, oldest first, and waits for new ones.
+"""A worker that does the jobs below jobs/, oldest first, and waits for new ones.
 
     $ eval "$(kvctl cluster start)"
-    $ kvctl put jobs/todo/1 "a mail to Ann"
+    $ kvctl put jobs/1 "a mail to Ann"
     $ python3 worker.py
     waiting for jobs
-    jobs/todo/1: a mail to Ann
+    jobs/1: a mail to Ann
 
 It runs until Ctrl-C. Start more workers in other terminals, and they share the jobs. A worker
-claims jobs/todo/NAME by creating jobs/busy/NAME under its lease, so if it dies or loses the
+claims jobs/NAME by creating jobs/.busy/NAME under its lease, so if it dies or loses the
 cluster, the claim expires and the job is done again.
 """
 
@@ -17,7 +17,8 @@ from contextlib import suppress
 
 import kvstore
 
-TODO, BUSY = b"jobs/todo/", b"jobs/busy/"
+JOBS, BUSY = b"jobs/", b"jobs/.busy/"
+MAX_KEY_BYTES = 8192
 
 
 def do_job(job: kvstore.Item) -> None:
@@ -28,7 +29,7 @@ def do_job(job: kvstore.Item) -> None:
 
 def claim_key(key: bytes) -> bytes:
     """Return the key that claims a job."""
-    return BUSY + key.removeprefix(TODO)
+    return (BUSY + key.removeprefix(JOBS))[:MAX_KEY_BYTES]
 
 
 def try_job(store: kvstore.Store, lease: kvstore.Lease, job: kvstore.Item) -> None:
@@ -49,14 +50,14 @@ def try_job(store: kvstore.Store, lease: kvstore.Lease, job: kvstore.Item) -> No
 def work(store: kvstore.Store) -> None:
     """Do jobs forever. Raises `KvError` after an outage, or if the lease is lost."""
     # The watch begins before the keys are read, so that it misses no change.
-    with store.lease(ttl=10) as lease, store.watch(prefix="jobs/") as events:
+    with store.lease(ttl=10) as lease, store.watch(prefix=JOBS) as events:
         print("waiting for jobs", flush=True)
         items = {
             item.key: item
-            for item in sorted(store.range(prefix="jobs/"), key=lambda item: item.mod_revision)
+            for item in sorted(store.range(prefix=JOBS), key=lambda item: item.mod_revision)
         }
         while True:
-            jobs = (item for key, item in items.items() if key.startswith(TODO))
+            jobs = (item for key, item in items.items() if not key.startswith(BUSY))
             if job := next((job for job in jobs if claim_key(job.key) not in items), None):
                 try_job(store, lease, job)  # whoever gets the job causes an event
             for event in events.poll():

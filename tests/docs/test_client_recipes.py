@@ -149,7 +149,7 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
             program = re.sub(r" +break.*", "", text).replace("localhost:9001", node.server)
             words = FORKED_PYTHON, "-c", "import time\n" + program
             processes[name] = stack.enter_context(started(*words, **options))
-        store.put("jobs/todo/1", "before")
+        store.put("jobs/1", "before")
         for key in "flags/payments", "leader", "registered", "worker":
             assert within(TIMEOUT, lambda key=key: store.get(key)), key
         old_lease = store.election("scheduler").leader().lease
@@ -160,7 +160,7 @@ def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
         for key in programs:
             store.delete(key)
         store.put("flags/outage", "over")
-        store.put("jobs/todo/2", "after")
+        store.put("jobs/2", "after")
         for key in programs:
             assert within(TIMEOUT, lambda key=key: store.get(key)), key
         assert store.election("scheduler").leader().lease != old_lease

@@ -1,6 +1,5 @@
 """The work queue as printed and as in the example, on both engines, under a policy."""
 
-import re
 import runpy
 import threading
 from collections.abc import Callable, Iterator
@@ -34,7 +33,7 @@ type Work = Callable[[kvstore.Store, Callable[[str], object]], None]
 
 def work_as_printed(store: kvstore.Store, do: Callable[[str], object]) -> None:
     (program,) = blocks(section(page("recipes"), "## Work queues"), "python")
-    program = re.sub(r"while any.*", "while True:", program.partition("\nwith kvstore")[0])
+    program = program.partition("\nwith kvstore")[0].replace("while items:", "while True:")
     exec(program, names := {})  # noqa: S102
     names["work"](store, do)
 
@@ -115,31 +114,31 @@ def wait_until_empty(store: kvstore.Store) -> None:
 
 
 def test_jobs_run_oldest_first(store: kvstore.Store, start: Callable[[], Worker]) -> None:
-    names = [b"z", *AWKWARD_KEYS, b"jobs/busy/", b"b", b"y", b"a"]
+    names = [b"z", *AWKWARD_KEYS, b"jobs/.busy/", b"b", b"y", b"a"]
     for number, name in enumerate(names):
         if name == b"b":
             worker = start()
             assert worker.next_job() == "0"
-        store.put((b"jobs/todo/" + name)[:8192], str(number))
+        store.put((b"jobs/" + name)[:8192], str(number))
     worker.finish(len(names))
     assert [int(worker.next_job()) for _ in names[1:]] == [*range(1, len(names))]
     wait_until_empty(store)
 
 
-def test_other_keys_are_no_jobs(store: kvstore.Store, start: Callable[[], Worker]) -> None:
-    store.put("jobs/next-id", "7")
-    store.put("jobs/todo/1", "job")
+def test_claims_are_no_jobs(store: kvstore.Store, start: Callable[[], Worker]) -> None:
+    store.put("jobs/.busy/gone", "")
+    store.put("jobs/1", "job")
     assert start().next_job() == "job"
 
 
 def test_each_job_runs_once(store: kvstore.Store, start: Callable[[], Worker]) -> None:
     for worker in start(), start(), start():
         worker.finish(20)
-    with store.watch(prefix="jobs/busy/", deletes=False) as claims:
+    with store.watch(prefix="jobs/.busy/", deletes=False) as claims:
         for number in range(20):
-            store.put(f"jobs/todo/{number}", "")
+            store.put(f"jobs/{number}", "")
         wait_until_empty(store)
-        store.put("jobs/busy/20", "")
+        store.put("jobs/.busy/20", "")
         numbers = [int(next(claims).key.rpartition(b"/")[2]) for _ in range(21)]
     assert numbers == [*range(21)]
 
@@ -147,15 +146,15 @@ def test_each_job_runs_once(store: kvstore.Store, start: Callable[[], Worker]) -
 def test_expired_claim_is_redone_and_fenced(
     store: kvstore.Store, start: Callable[[], Worker]
 ) -> None:
-    store.put("jobs/todo/a", "a")
+    store.put("jobs/a", "a")
     first = start()
     assert first.next_job() == "a"
-    store.put("jobs/todo/b", "b")
+    store.put("jobs/b", "b")
     second = start()
     assert second.next_job() == "b"
     second.finish()
-    assert within(TIMEOUT, lambda: store.get("jobs/todo/b") is None)
-    store.lease_revoke(store.get("jobs/busy/a").lease)
+    assert within(TIMEOUT, lambda: store.get("jobs/b") is None)
+    store.lease_revoke(store.get("jobs/.busy/a").lease)
     assert second.next_job() == "a"
     items = list(store.range(prefix="jobs/"))
     first.finish()
@@ -169,10 +168,10 @@ def test_job_that_is_queued_again_is_kept(
     store: kvstore.Store, start: Callable[[], Worker]
 ) -> None:
     worker = start()
-    store.put("jobs/todo/a", "first")
+    store.put("jobs/a", "first")
     assert worker.next_job() == "first"
-    store.put("jobs/todo/b", "other")
-    store.put("jobs/todo/a", "second")
+    store.put("jobs/b", "other")
+    store.put("jobs/a", "second")
     worker.finish(3)
     assert [worker.next_job(), worker.next_job()] == ["other", "second"]
     wait_until_empty(store)
@@ -182,9 +181,9 @@ def test_claimed_jobs_starve_no_other(store: kvstore.Store, start: Callable[[], 
     for batch in range(25):
         txn = store.txn()
         for number in range(50):
-            txn.then.put(f"jobs/todo/{batch}-{number}", "").put(f"jobs/busy/{batch}-{number}", "")
+            txn.then.put(f"jobs/{batch}-{number}", "").put(f"jobs/.busy/{batch}-{number}", "")
         txn.commit()
-    store.put("jobs/todo/last", "free")
+    store.put("jobs/last", "free")
     assert start().next_job() == "free"
 
 
@@ -192,13 +191,13 @@ def test_worker_outlasts_killed_node(
     engine: RealEngine, store: kvstore.Store, start: Callable[[], Worker]
 ) -> None:
     worker = start()
-    store.put("jobs/todo/a", "before")
+    store.put("jobs/a", "before")
     assert worker.next_job() == "before"
     victim = 1 if engine.name == "etcd" else engine.cluster.leader()
     engine.cluster.nodes[victim].kill()
     try:
         worker.finish(2)
-        store.put("jobs/todo/b", "after")
+        store.put("jobs/b", "after")
         assert worker.next_job() == "after"
         wait_until_empty(store)
     finally:
