@@ -109,10 +109,10 @@ class Load:
 
         On the fast path, a node replies to several gets in one batch. About a third of all gets
         take it, and far fewer if the disk is busy. Restarts reset the counters, so the lower bound
-        allows for just a few dozen gets.
+        allows for just a few dozen gets, and the upper one for none.
         """
         counters = [Server(member).counters() for member in store.status().members]
         gets = sum(counter["calls_get"] for counter in counters)
         fast_gets = sum(counter["fast_gets"] for counter in counters)
         print(f"{fast_gets} of {gets} gets took the fast path")
-        assert gets / 50 - 1 < fast_gets < gets
+        assert gets / 50 - 1 < fast_gets < max(gets, 1)
