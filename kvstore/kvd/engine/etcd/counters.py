@@ -84,7 +84,7 @@ class EtcdCounters:
         op: kv.kv_increment_op,
         deadline: float,
     ) -> IncrementDone:
-        """Add to a counter, once for each change of a session. Raises `RequestError`."""
+        """Add to a counter, unless this is a retry within a session. Raises `RequestError`."""
         key = keys.root + op.key
         counter = self._counters.setdefault(key, _Counter(key, self._claims_root + key))
         try:
