@@ -17,6 +17,7 @@ from typing import Any, Literal, NamedTuple
 from msgspec.structs import replace
 
 from kvstore._generated import admin, kv
+from rpcgen_py.runtime.wire.goaway import read_goaway
 
 LAST_FRAGMENT = 1 << 31
 CHUNK_SIZE = 1 << 16
@@ -172,6 +173,8 @@ class Proxy:
     ) -> None:
         with suppress(OSError):
             while message := _receive(node):
+                if read_goaway(message, 0, len(message)):  # it may be wrong if calls were delayed
+                    continue
                 call, interception = pending[message[:4]]  # all pings may have the same xid
                 if interception and interception.loss == "reply" and self._loses(interception):
                     break
