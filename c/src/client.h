@@ -17,6 +17,7 @@ struct client {
     /* The current or the last call. */
     int64_t deadline;
     bool may_have_happened;
+    bool has_tls_failed; /* with every node, which the caller sees as KV_DENIED */
     char error[TEXT_BYTES];
 
     struct interruption interruption;

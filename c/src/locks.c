@@ -66,7 +66,7 @@ static int64_t revoke_timeout(const struct lease *lease)
 static void begin_step(struct client *client, int64_t timeout)
 {
     client->deadline = now() + MIN(client->timeout, timeout);
-    client->may_have_happened = false;
+    client->may_have_happened = client->has_tls_failed = false;
 }
 
 /* ------------------------------------------------------------------------------- names */
@@ -192,10 +192,10 @@ static int refresh_lease(struct client *client, struct lock *lock, int64_t wait_
 }
 
 /* Return whether an error clears up once the nodes recover. */
-static bool is_outage(int code)
+static bool is_outage(const struct client *client, int code)
 {
     return code == KV_UNAVAILABLE || code == KV_FAILED || code == KV_NO_SPACE || code == KV_BAD_REPLY ||
-           code == KV_SESSION_UNKNOWN;
+           code == KV_SESSION_UNKNOWN || client->has_tls_failed;
 }
 
 /* Join the queue and reach its front, through any outage. KV_LEASE_UNKNOWN means that the place is lost. */
@@ -207,7 +207,7 @@ static int wait_in_queue(struct client *client, struct lock *lock, const kv_put_
             code = join_queue(client, lock, put);
         if (code == KV_OK && (code = check_queue(client, lock, wait_end)) == KV_OK)
             code = refresh_lease(client, lock, wait_end);
-        bool must_retry = is_outage(code) && now() < wait_end;
+        bool must_retry = is_outage(client, code) && now() < wait_end;
         int64_t pause_end = now() + MIN(OUTAGE_PAUSE, renewal_interval(&lock->lease));
         if (must_retry)
             wait_in_call(&client->interruption, -1, 0, MIN(pause_end, wait_end), false);

@@ -4,6 +4,7 @@ Proxies can't read TLS, so these clients call the in-memory nodes directly.
 """
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
@@ -155,3 +156,19 @@ def test_members_are_tried_before_a_tls_error_ends_the_call(scene: Scene) -> Non
     with fails(errors.TlsHandshakeError, "expired"):
         client.get(scene.key)
     assert time.monotonic() < deadline
+
+
+@pytest.mark.slow
+@scenario("tls", "lock", on=MEMORY)
+def test_waiter_outlasts_expired_certificates(scene: Scene) -> None:
+    restart(scene, "good", "good", "good")
+    held = connect(scene).acquire(scene.key, ttl=600)
+    with ThreadPoolExecutor(1) as pool:
+        waiter = pool.submit(connect(scene).acquire, scene.key, ttl=600)
+        wait_until(lambda: count_puts(scene) + len(scene.memory.headers("KV_TXN")) >= 2)
+        restart(scene, "expired", "expired", "expired")
+        with pytest.raises(TimeoutError):
+            waiter.result(1.2)
+        restart(scene, "good", "good", "good")
+        held.release()
+        assert waiter.result(PATIENCE).revision > held.revision
