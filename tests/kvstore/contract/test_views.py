@@ -1,4 +1,4 @@
-"""Views, and locks that cancel their block, on every engine."""
+"""Views, `kvctl watch --initial`, and locks that cancel their block, on every engine."""
 
 import asyncio
 from collections.abc import Iterator
@@ -11,9 +11,10 @@ import pytest
 import kvstore
 from kvstore import Store
 from tests.kvstore.client.both_clients import LIBRARIES
-from tests.kvstore.cluster import Cluster, Kvd, within
+from tests.kvstore.cluster import Cluster, Kvd, kvctl, started, within
 from tests.kvstore.contract.conftest import Nodes
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdNodes
+from tests.support.environment.network_namespaces import command, first_line
 
 TIMEOUT = 60.0
 
@@ -126,3 +127,22 @@ async def test_loss_cancels_a_block_but_failover_does_not(own_nodes: list[Kvd]) 
                 for node in own_nodes[1:]:
                     node.kill()
                 await asyncio.Future()
+
+
+@pytest.mark.slow
+def test_watch_initial_continues_after_failover(own_nodes: list[Kvd]) -> None:
+    first, *others = own_nodes
+    words = "watch", "app/", "--prefix", "--initial", "--count=3", "--"
+    script = "echo $KVCTL_WATCH_EVENT_TYPE $KVCTL_WATCH_KEY"
+    with kvstore.connect(servers(others), timeout=TIMEOUT) as writer:
+        writer.put("app/old", "v")
+        with started(
+            command("kvctl"), f"--server={servers(own_nodes)}", *words, "sh", "-c", script
+        ) as process:
+            assert first_line(process.stdout) == "PUT app/old"
+            first.kill()
+            writer.put("app/new", "v")
+            writer.delete("app/old")
+            output, _ = process.communicate(timeout=TIMEOUT)
+    assert (process.returncode, output) == (0, "PUT app/new\nDELETE app/old\n")
+    assert kvctl("watch", "secret", "--initial", server=servers(others)).returncode == 4
