@@ -123,7 +123,7 @@ class Commands:
         size = "100 B"
         yield self._use("put", size, f"put {key} {value}")
         yield self._use("put -- K V", size, f"put -- {key} {value}")
-        yield self._use("incr", "1 key", "incr visits", "put visits 1")
+        yield self._use("incr", "1 key", "incr visits 5", "put visits 5")
         yield self._use("get", size, f"get {key}")
         yield self._use("get -o json", size, f"get {key} -w json")
         ours = f"--server {self.kvd.address} get {key}"
