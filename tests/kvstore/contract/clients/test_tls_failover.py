@@ -161,11 +161,15 @@ def test_members_are_tried_before_a_tls_error_ends_the_call(scene: Scene) -> Non
 @pytest.mark.slow
 @scenario("tls", "lock", on=MEMORY)
 def test_waiter_outlasts_expired_certificates(scene: Scene) -> None:
+    def count_writes() -> int:
+        return count_puts(scene) + len(scene.memory.headers("KV_TXN"))
+
     restart(scene, "good", "good", "good")
     held = connect(scene).acquire(scene.key, ttl=600)
+    holder_writes = count_writes()
     with ThreadPoolExecutor(1) as pool:
         waiter = pool.submit(connect(scene).acquire, scene.key, ttl=600)
-        wait_until(lambda: count_puts(scene) + len(scene.memory.headers("KV_TXN")) >= 2)
+        wait_until(lambda: count_writes() > holder_writes)
         restart(scene, "expired", "expired", "expired")
         with pytest.raises(TimeoutError):
             waiter.result(1.2)
