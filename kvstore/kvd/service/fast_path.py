@@ -48,9 +48,9 @@ import msgspec
 from kvstore._generated import kv
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.interface import NodeView, ReadIndexBatch, ReadItem
-from kvstore.kvd.mvcc.keyspace import Bounds
 from kvstore.kvd.mvcc.log_commands import ANY_POLICY
-from kvstore.kvd.service.policy import EVERYTHING, PROVED, Policy
+from kvstore.kvd.service.allowed_ranges import AllowedRanges
+from kvstore.kvd.service.policy import PROVED, Operation, Policy
 from kvstore.kvd.service.procedures import GET
 from kvstore.kvd.service.requests import Request, RequestTracker, reply_header
 from rpcgen_py.lowlevel import LAST, PLAIN_SUCCESS, Call, ServerStream
@@ -99,14 +99,14 @@ class GetFastPath(msgspec.Struct, eq=False):
     """The `FastPath` of one connection: the prefix of its gets, which has already been checked.
 
     It passes the gets to `gets`, which all connections share. `readable_ranges` has the keys that
-    the caller may read. `is_used` is True if a get has begun with the prefix since the last get
-    that took the slow path.
+    the caller may read, or is None for all. `is_used` is True if a get has begun with the prefix
+    since the last get that took the slow path.
     """
 
     prefix: bytes
     key_offset: int  # in a record, after the prefix and the key's length
     header: kv.kv_request_header
-    readable_ranges: tuple[Bounds, ...]
+    readable_ranges: AllowedRanges | None
     gets: FastPathGets
     is_used: bool = False
 
@@ -119,14 +119,12 @@ class GetFastPath(msgspec.Struct, eq=False):
         if record[offset + (size + 3 & -4) :] != _NEWEST or not size or len(record) > MAX_RECORD:
             return False
         key = record[offset : offset + size]
-        for start, stop in self.readable_ranges:
-            if start <= key and (stop is None or key < stop):
-                header = self.header
-                if header.consistency != _LINEARIZABLE:
-                    return self.gets.reply_now(stream, record, header, key)
-                get = PendingGet(stream, record, monotonic(), header.name_space, key)
-                return self.gets.add(get)
-        return False
+        if self.readable_ranges and not self.readable_ranges.includes(key, key + b"\0"):
+            return False
+        header = self.header
+        if header.consistency != _LINEARIZABLE:
+            return self.gets.reply_now(stream, record, header, key)
+        return self.gets.add(PendingGet(stream, record, monotonic(), header.name_space, key))
 
 
 class FastPathGets:
@@ -191,13 +189,17 @@ class FastPathGets:
             # `ANY_POLICY` marks the calls of operators, who may read everything. Those who proved
             # that they have the cluster key (`PROVED`) can lose that status, so do not store it.
             is_operator = request.policy_revision == ANY_POLICY and PROVED not in call.state
-            readable_ranges = self._policy.readable_ranges(call.identity, header.name_space)
+            ranges = None
+            if not (is_operator or self._policy.is_open):
+                ranges = self._policy.allowed_ranges(
+                    call.identity, Operation.READ, header.name_space
+                )
             prefix = rpc_header + header.to_xdr()
             connection.fast_path = GetFastPath(
                 prefix,
                 _XID_END + len(prefix) + 4,
                 header,
-                EVERYTHING.spans if is_operator else readable_ranges,
+                ranges,
                 self,
             )
 

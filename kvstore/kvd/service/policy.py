@@ -42,6 +42,7 @@ from kvstore.kvd.config import HEALTH_KEY
 from kvstore.kvd.engine.addresses import is_loopback
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.keyspace import Bounds, bounds
+from kvstore.kvd.service.allowed_ranges import AllowedRanges
 from kvstore.kvd.service.subjects import normalize_subject
 from kvstore.kvd.service.toml_text import parse_toml
 from kvstore.lock_keys import lock_names
@@ -284,31 +285,11 @@ class Rule:
         has_user = self.users is not None and caller.uid in self.users
         return has_user or (self.groups is not None and not self.groups.isdisjoint(caller.gids))
 
-    def allows(self, operation: Operation, namespace: bytes | None, span: Bounds | None) -> bool:
-        """Return whether the rule allows the operation on all keys of `span`.
-
-        A `namespace` of None means these keys in every namespace.
-        """
-        if operation not in self.operations:
-            return False
-        if span is None:
-            return True
-        if self.namespaces is not None and namespace not in self.namespaces:
-            return False
-        return any(_contains(allowed, span) for allowed in self.spans)
-
 
 def _is_within(host: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
     address = ip_address(host.partition("%")[0])
     mapped = getattr(address, "ipv4_mapped", None)
     return any((mapped or address) in network for network in networks)
-
-
-def _contains(outer: Bounds, inner: Bounds) -> bool:
-    (outer_start, outer_end), (inner_start, inner_end) = outer, inner
-    return outer_start <= inner_start and (
-        outer_end is None or (inner_end is not None and inner_end <= outer_end)
-    )
 
 
 EVERYTHING: Final = Rule(operations=frozenset(Operation))
@@ -341,6 +322,7 @@ class Policy:
         self.is_open = any(rule == EVERYTHING for rule in self._rules)
         """True if everyone may do everything."""
         self._rules_by_identity: dict[Identity, tuple[Rule, ...]] = {}
+        self._ranges: dict[tuple[Identity, Operation, bytes | None], AllowedRanges] = {}
 
     def authorize(
         self,
@@ -388,27 +370,28 @@ class Policy:
 
     def allows_anything(self, identity: Identity) -> bool:
         """Return whether any rule applies to the caller."""
-        if self.is_open:
-            return True
-        rules = self._rules_by_identity.get(identity)
-        return bool(self._rules_for(identity) if rules is None else rules)
+        return self.is_open or bool(self._rules_for(identity))
 
     def may_read(self, identity: Identity, namespace: bytes, key: bytes) -> bool:
         """Return whether the caller may read a key."""
         keys = kv.kv_key_range(kind=kv.KV_SINGLE, key=key, end=b"")
         return self._allows(identity, Operation.READ, namespace, keys)
 
-    def readable_ranges(self, identity: Identity, namespace: bytes) -> tuple[Bounds, ...]:
-        """Return the key ranges that the caller may read, without the locks named after them."""
-        if self.is_open:
-            return EVERYTHING.spans
-        return tuple(
-            span
-            for rule in self._rules_by_identity.get(identity) or self._rules_for(identity)
-            if Operation.READ in rule.operations
-            and (rule.namespaces is None or namespace in rule.namespaces)
-            for span in rule.spans
-        )
+    def allowed_ranges(
+        self, identity: Identity, operation: Operation, namespace: bytes | None
+    ) -> AllowedRanges:
+        """Return the keys on which the caller may do this, without the locks named after them."""
+        if (ranges := self._ranges.get((identity, operation, namespace))) is None:
+            if len(self._ranges) >= MAX_CACHED:
+                self._ranges.clear()
+            ranges = self._ranges[identity, operation, namespace] = AllowedRanges(
+                span
+                for rule in self._rules_for(identity)
+                if operation in rule.operations
+                and (rule.namespaces is None or namespace in rule.namespaces)
+                for span in rule.spans
+            )
+        return ranges
 
     def _allows(
         self,
@@ -419,17 +402,13 @@ class Policy:
     ) -> bool:
         if self.is_open:
             return True
-        span = None if keys is None else bounds(keys)
-        # If these are lock keys, the rules for the locks' names apply, too.
-        lock_name_span = None if span is None else lock_names(span)
-        rules = self._rules_by_identity.get(identity)
-        if rules is None:
-            rules = self._rules_for(identity)
-        return any(
-            rule.allows(operation, namespace, span)
-            or (lock_name_span is not None and rule.allows(operation, namespace, lock_name_span))
-            for rule in rules
-        )
+        if keys is None:
+            return any(operation in rule.operations for rule in self._rules_for(identity))
+        span, ranges = bounds(keys), self.allowed_ranges(identity, operation, namespace)
+        if ranges.includes(*span):
+            return True
+        names = lock_names(span)  # if these are lock keys, the rules for their names apply, too
+        return names is not None and ranges.includes(*names)
 
     def rule_set(self, identity: Identity) -> bytes:
         """Return one bit for each rule, set if it applies to the caller, in at least one byte."""
@@ -444,6 +423,8 @@ class Policy:
 
     def _rules_for(self, identity: Identity) -> tuple[Rule, ...]:
         """Select the rules that apply to a caller, and cache them."""
+        if (rules := self._rules_by_identity.get(identity)) is not None:
+            return rules
         caller = caller_of(identity)
         rules = tuple(rule for rule in self._rules if rule.applies_to(caller))
         if isinstance(identity, AccountIdentity) and (

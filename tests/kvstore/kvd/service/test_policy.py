@@ -219,9 +219,9 @@ def test_readable_keys_need_caller_operation_and_namespace() -> None:
         f'{RULE}prefixes = ["c"]\nnamespaces = ["other"]\n'
         '[[allow]]\noperations = ["write"]\nprefixes = ["d"]\n'
     )
-    assert policy.readable_ranges(ALICE, b"") == ((b"a", b"b"),)
-    assert policy.readable_ranges(ALICE, b"other") == ((b"a", b"b"), (b"c", b"d"))
-    assert [key for key in (b"a", b"b", b"c", b"d") if policy.may_read(ALICE, b"", key)] == [b"a"]
+    for namespace, expected in (b"", [b"a"]), (b"other", [b"a", b"c"]):
+        readable = [k for k in (b"a", b"b", b"c", b"d") if policy.may_read(ALICE, namespace, k)]
+        assert readable == expected
 
 
 def test_rule_set_has_only_rules_of_caller() -> None:
