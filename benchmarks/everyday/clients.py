@@ -140,7 +140,8 @@ class _Ours(_Methods):
 
     async def open(self, connect: Callable[..., Any]) -> None:
         # The section `cache` measures shared memory, which a key that is read so often would reach.
-        self._connect = partial(connect, self.store.address, timeout=60, local_cache=False)
+        address, tls = self.store.address, self.store.tls
+        self._connect = partial(connect, address, tls=tls, timeout=60, local_cache=False)
         self._client = await _result(self._connect())
 
     async def close(self) -> None:
@@ -170,6 +171,9 @@ class _Ours(_Methods):
 
     async def list(self, job: Job) -> None:
         await _take(job.size, self._client.range(prefix=job.key))
+
+    async def ls(self, job: Job) -> None:
+        await _take(job.size, self._client.ls(job.key))
 
     async def get_many(self, job: Job) -> None:
         assert all(await _result(self._client.get_many(self._keys[job.key])))
@@ -254,11 +258,19 @@ class _Aetcd(_Methods):
     _lease = 0
 
     async def open(self) -> None:
+        import grpc
+
+        self._open_channel = grpc.aio.insecure_channel
+        if tls := self.store.tls:
+            files = (Path(path).read_bytes() for path in (tls.ca, tls.key, tls.cert))
+            credentials = grpc.ssl_channel_credentials(*files)
+            self._open_channel = partial(grpc.aio.secure_channel, credentials=credentials)
         self._client = await self._connect()
 
     async def _connect(self) -> Any:
         import aetcd
 
+        aetcd.rpc.insecure_channel = self._open_channel  # aetcd has no option for TLS
         host, _, port = self.store.endpoint.rpartition(":")
         client = aetcd.Client(host, int(port), options={"grpc.max_receive_message_length": 1 << 30})
         await client.connect()
@@ -295,6 +307,10 @@ class _Aetcd(_Methods):
 
     async def list(self, job: Job) -> None:
         await _take(job.size, await self._client.get_prefix(job.key.encode()))
+
+    async def ls(self, job: Job) -> None:
+        items = await self._client.get_prefix(job.key.encode(), keys_only=True)
+        assert len({item.key[len(job.key) :].partition(b"/")[0] for item in items}) == job.size
 
     async def get_many(self, job: Job) -> None:
         gets = [self._client.transactions.get(key.encode()) for key in self._keys[job.key]]

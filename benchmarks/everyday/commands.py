@@ -75,16 +75,19 @@ class Commands:
     def _side(
         self, store: Store, line: str, lines: int, prepare: Callable[[Store], object] | None
     ) -> Side:
-        variables = {"KVCTL_SERVER": store.address, "ETCDCTL_ENDPOINTS": store.endpoint}
-        job = partial(run_command, line, self.directory, variables, lines)
+        job = partial(run_command, line, self.directory, store.variables, lines)
         return repeated(job, store.pids, prepare and partial(prepare, store))
+
+    def get_prefix(self, prefix: str, count: int) -> Use:
+        """Return the use that prints the `count` keys below `prefix`, and their values."""
+        return self._use("get --prefix", f"{count:,} keys", f"get --prefix {prefix}")
 
     def read_prefix(self, prefix: str, count: int) -> Iterator[Use]:
         """Yield the uses that read the `count` keys below `prefix`."""
         size, get = f"{count:,} keys", f"get --prefix {prefix}"
-        yield self._use("get --prefix", size, get)
+        yield self.get_prefix(prefix, count)
         yield self._use("get --prefix -o json", size, f"{get} -w json")
-        yield self._use("get --prefix --keys-only", size, f"{get} --keys-only")
+        yield self.ls(prefix, size)
         yield self._use("export", size, f"export {prefix}", f"{get} -w json")
         ours, theirs = (
             f"watch --prefix {prefix} --rev={store.first_revisions[prefix]}"
@@ -95,11 +98,14 @@ class Commands:
         size = f"{count:,} changes"
         yield self._use("watch", size, f"{ours} --count={count}", theirs, lines=(0, 3 * count))
 
+    def ls(self, prefix: str, size: str) -> Use:
+        """Return the use that lists one level below `prefix`. etcdctl has to list all keys."""
+        return self._use("ls", size, f"ls {prefix}", f"get --prefix {prefix} --keys-only")
+
     def administer(self, count: int, key_file: Path) -> Iterator[Use]:
         """Yield the uses of operators, for stores that hold `count` keys."""
         size, key = f"{count:,} keys", f"--cluster-key-file {shlex.quote(str(key_file))}"
         yield self._use("status", size, "status", "endpoint status --cluster")
-        yield self._use("health", size, "health", "endpoint health --cluster")
         yield self._use("member list", size, f"{key} member list", "member list")
         yield self._use("hash", size, f"{key} hash", "endpoint hashkv --cluster")
 
@@ -117,21 +123,25 @@ class Commands:
             prepare=lambda _: shutil.rmtree(self.directory / "restored", ignore_errors=True),
         )
 
+    def put_and_get(self) -> Iterator[Use]:
+        """Yield the two most common uses."""
+        key, value = draw_text(self.random, 20), draw_text(self.random, 100)
+        yield self._use("put", "100 B", f"put {key} {value}")
+        yield self._use("get", "100 B", f"get {key}")
+
     def single_keys(self) -> Iterator[Use]:
-        """Yield the uses with one key."""
+        """Yield the other uses with one key."""
         key, value = draw_text(self.random, 20), draw_text(self.random, 100)
         size = "100 B"
-        yield self._use("put", size, f"put {key} {value}")
         yield self._use("put -- K V", size, f"put -- {key} {value}")
         yield self._use("incr", "1 key", "incr visits 5", "put visits 5")
-        yield self._use("get", size, f"get {key}")
         yield self._use("get -o json", size, f"get {key} -w json")
         ours = f"--server {self.kvd.address} get {key}"
         yield self._use("--server HOST get", size, ours, f"get {key}")
         yield self._use("del", size, f"del {key}", prepare=lambda store: store.put(key, value))
-        for size, length in VALUE_SIZES.items():
-            (self.directory / "value").write_text(draw_text(self.random, length))
-            yield self._use("put from stdin", size, f"put {key} <value")
+        size = "1 MB"
+        (self.directory / "value").write_text(draw_text(self.random, VALUE_SIZES[size]))
+        yield self._use("put from stdin", size, f"put {key} <value")
         yield self._use("get", size, f"get {key}")
 
     def many_writes(self, count: int) -> Iterator[Use]:
@@ -141,9 +151,9 @@ class Commands:
         self.kvd.fill(prefix, items)
         self._side(self.kvd, f"kvctl export {prefix} -o {count}.jsonl", 0, None)(1)
         ours = self._side(self.kvd, f"kvctl import {count}.jsonl", 0, None)
-        if count > TXN_SIZE:  # etcdctl can't import, and the peer below starts no process
-            theirs = repeated(partial(self.etcd.fill, prefix, items), self.etcd.pids)
-            yield Use(self.interface, "import", size, "http.client", ours, theirs)
+        # etcdctl can't import, and this peer starts no process.
+        theirs = repeated(partial(self.etcd.fill, prefix, items), self.etcd.pids)
+        yield Use(self.interface, "import", size, "http.client", ours, theirs)
         delete = f"del --prefix {prefix}"
         yield self._use("del --prefix", size, delete, prepare=lambda s: s.fill(prefix, items))
         pairs = list(items.items())[:TXN_SIZE]
@@ -168,11 +178,9 @@ class Commands:
 
     def coordination(self) -> Iterator[Use]:
         """Yield the uses of leases and locks. Call it while the stores have no leases."""
-        for count, new_count in (10, 10), (LEASES, LEASES - 10):
-            for store in (self.kvd, self.etcd) * new_count:
-                store.grant_lease()
-            yield self._use("lease list", f"{count} leases", "lease list")
-        yield self._use("lease grant", "1 lease", "lease grant 3600")
+        for store in (self.kvd, self.etcd) * LEASES:
+            store.grant_lease()
+        yield self._use("lease list", f"{LEASES} leases", "lease list")
         yield self._use("lock", "1 lock", "lock name true")
 
         def resign(_: Store) -> None:  # etcdctl doesn't if it is stopped just after it has won

@@ -19,8 +19,8 @@ POLL_INTERVAL = 0.01
 _STOP_PEER = "etcd, followers first"
 
 
-def uses(directory: Path, random: Random, counts: Iterable[int]) -> Iterator[Use]:
-    """Yield the uses for clusters that hold each of these numbers of keys."""
+def uses(directory: Path, random: Random, count: int) -> Iterator[Use]:
+    """Yield the uses for clusters that hold `count` keys."""
     with Cluster(directory / "kvd") as kvd, Etcd(directory / "etcd") as etcd:
         etcd_store = Store(f"127.0.0.1:{etcd.port}", ())
 
@@ -41,12 +41,11 @@ def uses(directory: Path, random: Random, counts: Iterable[int]) -> Iterator[Use
             _terminate(pid for pid in etcd.pids.values() if pid != etcd.leader_pid())
             _terminate([etcd.leader_pid()])
 
-        for count in counts:
-            size, items = f"{count:,} keys", draw_items(random, "", count)
-            for store in Store(kvd.find_endpoints([kvd.leader]), ()), etcd_store:
-                store.fill("", items)
-            ours, theirs = repeated(start_kvd, (), stop_kvd), repeated(start_etcd, (), etcd.stop)
-            yield Use("kvd", "restart until the first put", size, "etcd", ours, theirs, True)
+        size, items = f"{count:,} keys", draw_items(random, "", count)
+        for store in Store(kvd.find_endpoints([kvd.leader]), ()), etcd_store:
+            store.fill("", items)
+        ours, theirs = repeated(start_kvd, (), stop_kvd), repeated(start_etcd, (), etcd.stop)
+        yield Use("kvd", "restart until the first put", size, "etcd", ours, theirs, True)
         ours, theirs = repeated(stop_kvd, (), kvd.start), repeated(stop_etcd, (), etcd.restart)
         yield Use("kvd", "SIGTERM to all nodes", size, _STOP_PEER, ours, theirs, True)
         stop = partial(run_command, "kvctl cluster stop --dir kvd", directory)

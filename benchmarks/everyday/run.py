@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import kvstore
 from benchmarks.c_library.build import link_with_library
-from benchmarks.everyday import lifecycle, rpc, standby
+from benchmarks.everyday import lifecycle, policy, rpc, standby
 from benchmarks.everyday.clients import INCREMENTS, Clients, Job, pair_up
 from benchmarks.everyday.commands import Commands
 from benchmarks.everyday.measure import Comparison, Use, compare
@@ -34,13 +34,17 @@ from benchmarks.report import Figures, Row, Section
 from benchmarks.store.etcd_peer import Etcd
 from benchmarks.store.our_cluster import Cluster
 from benchmarks.workloads.run import build_go, find_go_client_version
+from rpcgen_py import TlsOptions
 
 NOTE = """\
 A ratio divides our time by the peer's, so **lower is better**. The time is the CPU time of client
 and servers together, except for waits, which are marked with *. Each store has three nodes, and
 clients call the leader. With etcd's API, the same client calls kvd and etcd. "On etcd" is one kvd
-in front of three members. etcd has no increment, so its clients loop with compare-and-swap, and
-`etcdctl` only puts. The inputs were drawn with `SEED={seed}`."""
+in front of three members. With TLS, clients and nodes have certificates, and a policy adds 51 rules
+for the client, or a role in etcd. etcd has no increment, so its clients loop with compare-and-swap,
+and `etcdctl` only puts. For `ls`, they read all keys. The inputs were drawn with `SEED={seed}`."""
+
+FOLDERS = 100
 
 
 class Sizes(NamedTuple):
@@ -95,30 +99,31 @@ def _row(comparison: Comparison) -> Row:
 
 def _all_uses(directory: Path, random: Random, sizes: Sizes) -> Generator[Use]:
     """Yield each use while its servers run. A use may need what an earlier one has written."""
-    parts = [directory / name for name in ("rpc", "lifecycle", "built-in", "on-etcd")]
+    parts = [directory / name for name in ("rpc", "lifecycle", "built-in", "on-etcd", "tls")]
     for part in parts:
         part.mkdir()
     yield from rpc.uses(parts[0], random, (sizes.few, sizes.elements))
-    yield from lifecycle.uses(parts[1], random, (sizes.few, sizes.many))
+    yield from lifecycle.uses(parts[1], random, sizes.many)
     yield from _built_in_uses(parts[2], random, sizes)
     yield from _uses_on_etcd(parts[3], random, sizes)
+    yield from _uses_with_tls(parts[4], random, sizes)
 
 
 def _built_in_uses(directory: Path, random: Random, sizes: Sizes) -> Iterator[Use]:
     c_worker = link_with_library(Path(__file__).with_name("worker.c"), directory)
     go_worker = build_go(Path(__file__).with_name("worker.go"), directory)
     with ExitStack() as stack:
-        cluster = stack.enter_context(Cluster(directory / "kvd"))
-        pids = [node.pid() for node in cluster.nodes]
-        kvd = Store(cluster.find_endpoints([cluster.leader]), pids, cluster.leader.address)
+        kvd = _store_of(stack.enter_context(Cluster(directory / "kvd")))
         etcd = _start_etcd(stack, directory / "etcd")
         commands = Commands("kvctl", kvd, etcd, directory, random)
-        keys = {}
-        for count in sizes.few, sizes.most:
-            keys |= _fill(random, count, kvd, etcd)
-            yield from commands.read_prefix(_prefix(count), count)
-            yield from commands.administer(count, directory / "kvd" / "cluster.key")
+        keys = _fill(random, sizes.few, kvd, etcd)
+        yield commands.get_prefix(_prefix(sizes.few), sizes.few)
+        keys |= _fill(random, sizes.most, kvd, etcd)
+        yield from commands.read_prefix(_prefix(sizes.most), sizes.most)
+        yield from commands.administer(sizes.most, directory / "kvd" / "cluster.key")
         keys |= _fill(random, sizes.many, kvd, etcd)
+        folders = _fill_folders(random, sizes.many, kvd, etcd)
+        yield commands.ls(folders.key, folders.label)
         clients = _open_clients(stack, directory, random, keys)
         aetcd, go = clients.aetcd(etcd), clients.worker(go_worker, etcd.endpoint, etcd)
         pairs = {
@@ -129,8 +134,9 @@ def _built_in_uses(directory: Path, random: Random, sizes: Sizes) -> Iterator[Us
             ("etcd's API in JSON", "etcd"): (clients.json(kvd), clients.json(etcd)),
         }
         yield from _writing_commands(commands, sizes)
+        yield from commands.single_keys()
         yield from standby.uses(etcd, random)
-        for job in _jobs(sizes):
+        for job in folders, *_jobs(sizes):
             for names, pair in pairs.items():
                 yield from pair_up(*names, *pair, job)
 
@@ -145,18 +151,52 @@ def _uses_on_etcd(directory: Path, random: Random, sizes: Sizes) -> Iterator[Use
         etcd = _start_etcd(stack, directory / "etcd")
         commands = Commands("kvctl on etcd", kvd, etcd, directory, random)
         keys = _fill(random, sizes.few, kvd, etcd) | _fill(random, sizes.many, kvd, etcd)
-        for count in sizes.few, sizes.many:
-            yield from commands.read_prefix(_prefix(count), count)
+        folders = _fill_folders(random, sizes.many, kvd, etcd)
+        yield from commands.read_prefix(_prefix(sizes.many), sizes.many)
         yield from _writing_commands(commands, sizes)
         clients = _open_clients(stack, directory, random, keys)
         pair = clients.ours(kvd, is_blocking=True), clients.aetcd(etcd)
-        for job in _jobs(sizes):
+        for job in folders, *_jobs(sizes):
             yield from pair_up("Python on etcd", "aetcd", *pair, job)
 
 
-def _start_etcd(stack: ExitStack, directory: Path) -> Store:
-    etcd = stack.enter_context(Etcd(directory))
-    return Store(f"127.0.0.1:{etcd.port}", list(etcd.pids.values()))
+def _uses_with_tls(directory: Path, random: Random, sizes: Sizes) -> Iterator[Use]:
+    with ExitStack() as stack:
+        cluster = stack.enter_context(Cluster(directory / "kvd", tls=True))
+        kvd = _store_of(cluster)
+        etcd = _start_etcd(stack, directory / "etcd", cluster.leader.tls("node"), cluster.tls)
+        yield from Commands("kvctl with TLS", kvd, etcd, directory, random).put_and_get()
+        clients = _open_clients(stack, directory, random, _fill(random, sizes.many, kvd, etcd))
+        pair = clients.ours(kvd, is_blocking=True), clients.aetcd(etcd)
+        small, large = (
+            [Job(operation, f"value{size}", size, label) for operation in ("put", "get")]
+            for label, size in VALUE_SIZES.items()
+        )
+        for job in *small, small[0]._replace(operation="connect"):
+            yield from pair_up("Python with TLS", "aetcd", *pair, job)
+        listing = Job("list", _prefix(sizes.many), sizes.many, f"{sizes.many:,} keys")
+        transaction = Job("txn", "txn/", TXN_SIZE, f"{TXN_SIZE} keys")
+        prefixes = [f"{draw_text(random, 10)}/" for _ in range(48)]
+        prefixes += listing.key, "value", transaction.key
+        policy.restrict(kvd, etcd, directory, directory / "kvd" / "cluster.key", prefixes)
+        for job in *small, listing, transaction, *large:
+            yield from pair_up("Python with a policy", "aetcd", *pair, job)
+
+
+def _store_of(cluster: Cluster) -> Store:
+    pids = [node.pid() for node in cluster.nodes]
+    endpoint = cluster.find_endpoints([cluster.leader])
+    return Store(endpoint, pids, cluster.leader.address, cluster.tls)
+
+
+def _start_etcd(
+    stack: ExitStack,
+    directory: Path,
+    node_tls: TlsOptions | None = None,
+    client_tls: TlsOptions | None = None,
+) -> Store:
+    etcd = stack.enter_context(Etcd(directory, tls=node_tls))
+    return Store(f"127.0.0.1:{etcd.port}", list(etcd.pids.values()), tls=client_tls)
 
 
 def _prefix(count: int) -> str:
@@ -171,6 +211,16 @@ def _fill(random: Random, count: int, *stores: Store) -> dict[str, list[str]]:
     return {_prefix(count): list(items)}
 
 
+def _fill_folders(random: Random, count: int, *stores: Store) -> Job:
+    """Write `count` keys in `FOLDERS` folders to each store. Return the job that lists these."""
+    items = {}
+    for number in range(FOLDERS):
+        items |= draw_items(random, f"folders/{number}/", count // FOLDERS)
+    for store in stores:
+        store.fill("folders/", items)
+    return Job("ls", "folders/", FOLDERS, f"{FOLDERS} folders with {count:,} keys")
+
+
 def _open_clients(
     stack: ExitStack, directory: Path, random: Random, keys: dict[str, list[str]]
 ) -> Clients:
@@ -181,18 +231,17 @@ def _open_clients(
 
 def _writing_commands(commands: Commands, sizes: Sizes) -> Iterator[Use]:
     yield from commands.coordination()
-    for count in sizes.few, sizes.changes:
-        yield from commands.history(count)
-    for count in sizes.few, sizes.many:
-        yield from commands.many_writes(count)
-    yield from commands.single_keys()
+    yield from commands.history(sizes.changes)
+    yield from commands.many_writes(sizes.many)
+    yield from commands.put_and_get()
 
 
 def _jobs(sizes: Sizes) -> Iterator[Job]:
     """Yield the clients' jobs. Large writes come last, because they make the nodes compact."""
-    for count in sizes.few, sizes.many:
-        for operation in "watch", "list", "get_many", "view":
-            yield Job(operation, _prefix(count), count, f"{count:,} keys")
+    for operation in "list", "get_many":
+        yield Job(operation, _prefix(sizes.few), sizes.few, f"{sizes.few} keys")
+    for operation in "watch", "list", "ls", "get_many", "view":
+        yield Job(operation, _prefix(sizes.many), sizes.many, f"{sizes.many:,} keys")
     for count in 2, TXN_SIZE:
         yield Job("txn", "txn/", count, f"{count} keys")
     yield Job("lease", "unused", 0, "1 lease")
@@ -201,6 +250,7 @@ def _jobs(sizes: Sizes) -> Iterator[Job]:
     yield Job("queue", "jobs/1", 100, "1 job")
     yield Job("increment", "counter", 1, "1 client")
     yield Job("contend", "counter", 16, f"16 clients, {INCREMENTS} increments each", is_wait=True)
-    for label, size in VALUE_SIZES.items():
-        for operation in "put_delete", "put_ttl", "put", "get", "update", "connect":
-            yield Job(operation, f"value{size}", size, label)
+    small = "put_delete", "put_ttl", "put", "get", "update", "connect"
+    for label, operations in ("100 B", small), ("1 MB", ("put", "get", "update")):
+        for operation in operations:
+            yield Job(operation, f"value{VALUE_SIZES[label]}", VALUE_SIZES[label], label)

@@ -1,16 +1,19 @@
 """The stores that are compared, and the keys that they hold."""
 
 import json
+import ssl
 import string
 import time
 from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPSConnection
 from random import Random
 from typing import Any
 
 import kvstore
+from benchmarks.store.etcd_peer import etcdctl_variables
+from rpcgen_py import TlsOptions
 
 TXN_SIZE = 100
 TTL = 3600
@@ -46,18 +49,32 @@ def encode(text: str) -> str:
 class Store:
     """A running store. `endpoint` serves etcd's API, and `address` Sun RPC, unless it is etcd.
 
-    `pids` has all processes that work for a call.
+    `pids` has all processes that work for a call. `tls` has the certificates of clients.
     """
 
     endpoint: str
     pids: Sequence[int]
     address: str = ""
+    tls: TlsOptions | None = None
     first_revisions: dict[str, int] = field(default_factory=dict)
     """By prefix, the revision at which `fill` began."""
 
     def __post_init__(self) -> None:
         self._connection = HTTPConnection(self.endpoint, timeout=60)
+        if self.tls:
+            context = ssl.create_default_context(cafile=self.tls.ca)
+            context.load_cert_chain(self.tls.cert, self.tls.key)
+            self._connection = HTTPSConnection(self.endpoint, timeout=60, context=context)
         self._last_use = time.monotonic()
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The variables with which kvctl and etcdctl call this store."""
+        variables = {"KVCTL_SERVER": self.address, "ETCDCTL_ENDPOINTS": self.endpoint}
+        if tls := self.tls:
+            variables |= {"KVCTL_TLS_CA": tls.ca, "KVCTL_TLS_CERT": tls.cert}
+            variables |= {"KVCTL_TLS_KEY": tls.key} | etcdctl_variables(tls)
+        return variables
 
     def post(self, path: str, **request: object) -> Any:
         """Call etcd's JSON API, and return the reply. Raises `OSError`."""

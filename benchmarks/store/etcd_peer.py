@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Self
 
 from kvstore.kvd.local_cluster.cluster import free_ports
+from rpcgen_py import TlsOptions
 
 ELECTION_TIMEOUT = 100.0
 """Seconds, enough for nodes that start with a million keys."""
@@ -22,11 +23,21 @@ class Etcd:
     """Three nodes that run during `with Etcd(directory) as etcd:`.
 
     `port` is the leader's port for clients. `pin` has the cores to use, or "" for all. `wrapper` is
-    a command that runs the nodes, such as strace.
+    a command that runs the nodes, such as strace. With `tls`, all connections need certificates.
     """
 
-    def __init__(self, directory: Path, *, pin: str = "", wrapper: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        pin: str = "",
+        wrapper: Sequence[str] = (),
+        tls: TlsOptions | None = None,
+    ) -> None:
         self._directory = directory
+        self._host = "https://127.0.0.1" if tls else "http://127.0.0.1"
+        self._environment = ETCDCTL_ENVIRONMENT | etcdctl_variables(tls)
+        self._tls_options = [*_tls_options(tls, "--"), *_tls_options(tls, "--peer-")] if tls else []
         self._wrapper = [*(["taskset", "-c", pin] if pin else []), *wrapper]
         self._stack = ExitStack()
         self.port = 0
@@ -39,7 +50,7 @@ class Etcd:
         ports = free_ports(6)
         self._client_ports = dict(zip(names, ports[:3], strict=True))
         self._peer_urls = {
-            name: f"http://127.0.0.1:{port}" for name, port in zip(names, ports[3:], strict=True)
+            name: f"{self._host}:{port}" for name, port in zip(names, ports[3:], strict=True)
         }
         try:
             for name in names:
@@ -51,7 +62,7 @@ class Etcd:
         return self
 
     def _start(self, name: str, state: str) -> None:
-        client, peer = f"http://127.0.0.1:{self._client_ports[name]}", self._peer_urls[name]
+        client, peer = f"{self._host}:{self._client_ports[name]}", self._peer_urls[name]
         node = self._newest_process = subprocess.Popen(
             [
                 *self._wrapper,
@@ -66,6 +77,7 @@ class Etcd:
                 f"--initial-cluster-state={state}",
                 "--quota-backend-bytes=8000000000",
                 "--log-level=error",
+                *self._tls_options,
             ],
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -93,7 +105,7 @@ class Etcd:
         self._join_count += 1
         name = f"new{self._join_count}"
         self._client_ports[name], peer_port = free_ports(2)
-        self._peer_urls[name] = f"http://127.0.0.1:{peer_port}"
+        self._peer_urls[name] = f"{self._host}:{peer_port}"
         output = self._etcdctl(
             "member", "add", name, "--learner", f"--peer-urls={self._peer_urls[name]}"
         )
@@ -118,7 +130,7 @@ class Etcd:
     def _etcdctl(self, *words: str) -> str:
         process = subprocess.run(
             ["etcdctl", f"--endpoints=127.0.0.1:{self.port}", *words],
-            env=ETCDCTL_ENVIRONMENT,
+            env=self._environment,
             check=False,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -144,7 +156,7 @@ class Etcd:
         while time.monotonic() < deadline:
             process = subprocess.run(
                 ["etcdctl", f"--endpoints={endpoints}", "endpoint", "status", "-w", "json"],
-                env=ETCDCTL_ENVIRONMENT,
+                env=self._environment,
                 check=False,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
@@ -155,6 +167,18 @@ class Etcd:
                     return int(endpoint["Endpoint"].rpartition(":")[2])
             time.sleep(0.2)
         raise RuntimeError("etcd elected no leader")
+
+
+def etcdctl_variables(tls: TlsOptions | None) -> dict[str, str]:
+    """Return the variables that give etcdctl its certificates."""
+    if tls is None:
+        return {}
+    return {"ETCDCTL_CACERT": tls.ca, "ETCDCTL_CERT": tls.cert, "ETCDCTL_KEY": tls.key}
+
+
+def _tls_options(tls: TlsOptions, prefix: str) -> list[str]:
+    files = f"trusted-ca-file={tls.ca}", f"cert-file={tls.cert}", f"key-file={tls.key}"
+    return [prefix + option for option in (*files, "client-cert-auth")]
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
