@@ -1,9 +1,11 @@
 """Large calls: `echo KIND` serves, and `echo KIND PORT CALLS SIZE` prints the seconds of its calls.
 
 KIND is `threads`, `asyncio` or `grpcio`. grpcio gets bare bytes, which spares it protobuf's copies.
+The threaded server requires Kerberos if KRB5_KTNAME names its keytab.
 """
 
 import asyncio
+import os
 import sys
 import time
 from collections.abc import Callable
@@ -31,7 +33,8 @@ def _announce(port: int | None) -> None:
 
 
 def _serve_threads() -> None:
-    with rpcgen_py.Server() as server:
+    flavors = [rpcgen_py.KerberosServer()] if "KRB5_KTNAME" in os.environ else None
+    with rpcgen_py.Server(flavors=flavors) as server:
         server.add(_handler(rpcgen_py.load(INTERFACE).ECHO_V1Server))
         _announce(server.listen("tcp://127.0.0.1:0").port)
         server.serve_forever()

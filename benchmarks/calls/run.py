@@ -31,10 +31,10 @@ PYTHON = (*PIN_COMMAND, sys.executable, "-m")
 
 @contextmanager
 def server(*command: str) -> Iterator[dict[str, str]]:
-    """Run a server during the `with` block. Yields its ports (or path) by transport."""
+    """Run a server during the `with` block. Yields its ports by transport, and its "pid"."""
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        ports: dict[str, str] = {}
+        ports = {"pid": str(process.pid)}
         for line in process.stdout:
             if line.strip() == "ready":
                 break

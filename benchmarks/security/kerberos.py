@@ -19,8 +19,10 @@ PROTECTIONS = ("krb5", "krb5i", "krb5p")
 
 
 @contextmanager
-def _realm(directory: str) -> Iterator[None]:
+def running_realm(directory: str) -> Iterator[None]:
     """Run a Kerberos realm, and get a ticket for its user. Needs krb5-kdc and krb5-user."""
+    require_programs("kinit")
+    require_module("gssapi", "run: pip install gssapi")
     old_environment = dict(os.environ)
     with socket.create_server(("127.0.0.1", 0)) as probe:
         os.environ["KDC_PORT"] = str(probe.getsockname()[1])
@@ -38,10 +40,8 @@ def _realm(directory: str) -> Iterator[None]:
 
 def run(*, quick: bool) -> Section:
     """Run all loads in turn."""
-    require_programs("kinit")
-    require_module("gssapi", "run: pip install gssapi")
     calls = 64 if quick else 5000
-    with tempfile.TemporaryDirectory() as directory, _realm(directory):
+    with tempfile.TemporaryDirectory() as directory, running_realm(directory):
         command = (*PYTHON, "benchmarks.calls.our_server", "threaded", f"{directory}/socket")
         with server(*command) as ports:
             load = (*PYTHON, "benchmarks.calls.our_load", "call", f"tcp://127.0.0.1:{ports['tcp']}")

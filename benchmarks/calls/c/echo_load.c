@@ -1,4 +1,5 @@
-/* The C client of echo.x: `echo_load PORT CALLS SIZE` prints the seconds that the calls took. */
+/* The C client of echo.x: `echo_load PORT CALLS SIZE [SERVICE]` prints the seconds that the calls
+ * took. SERVICE turns on Kerberos: 1 is krb5, 2 is krb5i, and 3 is krb5p. */
 #include <arpa/inet.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
@@ -7,6 +8,8 @@
 #include <time.h>
 
 #include "echo.h"
+
+#include <rpc/rpcsec_gss.h>
 
 static void
 echo(CLIENT *client, blob *data)
@@ -29,8 +32,8 @@ main(int argc, char **argv)
 	CLIENT *client;
 	blob data;
 
-	if (argc != 4) {
-		fprintf(stderr, "usage: echo_load PORT CALLS SIZE\n");
+	if (argc != 4 && argc != 5) {
+		fprintf(stderr, "usage: echo_load PORT CALLS SIZE [SERVICE]\n");
 		return 2;
 	}
 	address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
@@ -42,6 +45,13 @@ main(int argc, char **argv)
 	}
 	/* As clnt_create does. Otherwise a call's last fragment may wait for an acknowledgement. */
 	setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &enabled, sizeof enabled);
+	if (argc == 5) {
+		client->cl_auth = rpc_gss_seccreate(client, "calc@localhost", "kerberos_v5", atoi(argv[4]), NULL, NULL, NULL);
+		if (client->cl_auth == NULL) {
+			clnt_pcreateerror("echo_load");
+			return 1;
+		}
+	}
 	data.blob_len = (u_int) atol(argv[3]);
 	data.blob_val = memset(malloc(data.blob_len), 'x', data.blob_len);
 	echo(client, &data);
@@ -50,5 +60,7 @@ main(int argc, char **argv)
 		echo(client, &data);
 	clock_gettime(CLOCK_MONOTONIC, &end);
 	printf("%.6f\n", (double) (end.tv_sec - start.tv_sec) + (double) (end.tv_nsec - start.tv_nsec) * 1e-9);
+	/* Otherwise libtirpc's server rejects the next client's login, after krb5i or krb5p. */
+	auth_destroy(client->cl_auth);
 	return 0;
 }
