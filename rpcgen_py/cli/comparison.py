@@ -186,8 +186,7 @@ class Comparison:
             self._pairs.append((old_field.type, new_field.type, (*path, new_field.name)))
 
     def _compare_enums(self, old: ir.Enum, new: ir.Enum, path: tuple[str, ...]) -> None:
-        old_values = {member.name: member.value for member in old.members}
-        new_values = {member.name: member.value for member in new.members}
+        old_values, new_values = old.values, new.values
         for name, value in new_values.items():
             if old_values.get(name, value) != value:
                 self._report((*path, name), f"value {old_values[name]} became {value}")

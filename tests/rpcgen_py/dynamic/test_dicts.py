@@ -96,3 +96,17 @@ def test_keys_are_the_names_in_the_x_file(compile_text: CompileText) -> None:
     with pytest.raises(XdrError) as raised:
         module.move(1, 2, 3, [module.pick_2(5)], module.move(1 << 40, 2, 3, [])).to_xdr()
     assert raised.value.path == ("in", 0, "from")
+
+
+def test_enum_aliases_select_same_arm(compile_text: CompileText) -> None:
+    module = compile_text("""
+        enum code { FIRST = 1, ALIAS = 1, OTHER = 2 };
+        union choice switch (code kind) { case ALIAS: int number; default: void; };
+    """)
+    for kind in "FIRST", "ALIAS", 1, 1.0:
+        value = from_dict(module.choice, {"kind": kind, "number": 7})
+        assert to_dict(value) == {"kind": "FIRST", "number": 7}
+    assert to_dict(from_dict(module.choice, {"kind": 2})) == {"kind": "OTHER"}
+    for wrong in True, "1", 3, 1.5, [1], None:
+        with pytest.raises(XdrError, match="expected a name or number of enum code"):
+            from_dict(module.choice, {"kind": wrong})
