@@ -32,6 +32,7 @@ from kvstore.kvd.repair.saved_snapshot import (
     replace_file,
     save,
 )
+from kvstore.kvd.storage.layout import SNAPSHOT_DIRECTORY
 from kvstore.kvd.storage.recovery import read_log, stored_identity
 from kvstore.kvd.storage.segment_format import LogOwner
 from kvstore.kvd.storage.snapshots import SnapshotStore
@@ -540,3 +541,17 @@ def test_replace_file_writes_to_pipe(tmp_path: Path) -> None:
     finally:
         os.close(reader)
     assert path.is_fifo()
+
+
+def test_all_members_get_same_snapshot(tmp_path: Path) -> None:
+    reports: list[str] = []
+    members = {f"host:{node_id}": node_id for node_id in (1, 2, 3)}
+    cluster = restore(pieces(state_machine()), members, tmp_path, reports.append)
+    assert reports[1:] == [f"writing {directory}" for directory in cluster.directories]
+    contents = set()
+    for node_id, directory in zip(cluster.members, cluster.directories, strict=True):
+        owner = LogOwner(cluster.cluster_id, node_id)
+        file = SnapshotStore(OsVfs(), directory / SNAPSHOT_DIRECTORY, owner).newest()
+        assert file is not None
+        contents.add(tuple(file.pieces()))
+    assert [StateMachine.restore(content).keys for content in contents] == [KEYS]
