@@ -3,6 +3,8 @@
 
 def as_bytes(data: str | bytes) -> bytes:
     """Return `data` as bytes. A `str` is encoded as UTF-8 with `surrogateescape`."""
+    if type(data) is bytes:
+        return data
     if isinstance(data, str):
         return data.encode(errors="surrogateescape")
     if isinstance(data, bytes | bytearray | memoryview):
