@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from rpcgen_py.compiler.source import PercentLines
-from rpcgen_py.compiler.syntax.c_headers import END_MARK, USE_MARK
 from rpcgen_py.compiler.syntax.modules import PERCENT_INCLUDE, ModuleReader, ModuleSource
+from rpcgen_py.compiler.syntax.passthrough import END_MARK, USE_MARK
 
 
 class CCode:

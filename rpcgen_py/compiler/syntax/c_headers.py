@@ -22,7 +22,8 @@ from rpcgen_py.compiler.diagnostics import Report
 from rpcgen_py.compiler.source import Position, RawToken, SourceFile
 from rpcgen_py.compiler.syntax import ast
 from rpcgen_py.compiler.syntax.expressions import EvaluationError, evaluate_in_c
-from rpcgen_py.compiler.syntax.passthrough import C_ENUM, parse_c_expression
+from rpcgen_py.compiler.syntax.inputs import Sources
+from rpcgen_py.compiler.syntax.passthrough import C_ENUM, END_MARK, USE_MARK, parse_c_expression
 from rpcgen_py.compiler.syntax.predefined_macros import (
     COMPILER_MACRO,
     GCC_VERSION_MACROS,
@@ -30,7 +31,7 @@ from rpcgen_py.compiler.syntax.predefined_macros import (
     is_included_by_rpc,
     rpc_macros,
 )
-from rpcgen_py.compiler.syntax.preprocessor import SILENT_DIRECTIVES, PreprocessorRun, Sources
+from rpcgen_py.compiler.syntax.preprocessor import SILENT_DIRECTIVES, PreprocessorRun
 
 _FOREIGN_MACROS: Final = (
     "__cplusplus _KERNEL __KERNEL__ WIN32 _WIN32 _WIN64 _MSC_VER __CYGWIN__ __APPLE__ "
@@ -47,12 +48,6 @@ _GCC_HEADERS: Final = {
 
 _SIZES: Final = {f"int{8 * size}_t": size for size in (1, 2, 4, 8)}
 _SIZES.update({"char": 1, "short": 2, "int": 4, "long long": 8, "float": 4, "double": 8})
-
-USE_MARK: Final = "#rpcgen_py_use"
-"""A line that stands for code from rpcgen, which may use any macro."""
-
-END_MARK: Final = "#rpcgen_py_end"
-"""The line after a file's own code. The code of other files may follow, but only adds names."""
 
 _UNKNOWN: Final = "#"
 """The definition of an uncertain macro."""

@@ -33,6 +33,12 @@ _TYPE: Final = re.compile(
 
 _MEMBER: Final = re.compile(r"([A-Za-z_]\w*)[^,=]*(?:=((?:\([^()]*\)|[^,])*))?")
 
+USE_MARK: Final = "#rpcgen_py_use"
+"""A line that stands for code from rpcgen, which may use any macro."""
+
+END_MARK: Final = "#rpcgen_py_end"
+"""The line after a file's own code. The code of other files may follow, but only adds names."""
+
 C_ENUM: Final = re.compile(r"\benum\b[^;,={}]{0,200}\{([^}]*)\}")
 """An enum and its members. The limit keeps the search fast if `enum` occurs many times."""
 
