@@ -175,7 +175,8 @@ def _run_watchdog(witness: int, socket: int) -> None:
     os.set_inheritable(socket, False)
     _prctl(_SET_SUBREAPER, 1)
     _prctl(_SET_DEATH_SIGNAL, _KILL_REQUEST)
-    with os.fdopen(socket, "rb", closefd=False) as file:  # kvctl sends no more until our reply
+    # `os.fdopen` would import `io` in each new watchdog, which costs a fifth of a short command.
+    with open(socket, "rb", closefd=False) as file:  # kvctl sends no more until our reply
         variables, _, command = file.read(int.from_bytes(file.read(4))).partition(b"\0\0")
     for variable in filter(None, variables.split(b"\0")):
         os.putenv(*variable.partition(b"=")[::2])

@@ -22,6 +22,8 @@ import pytest
 
 import kvstore
 from kvstore._generated import kv
+from kvstore.kvctl.base import child_command, child_watchdog
+from kvstore.kvctl.base.exit_codes import interruptible
 from tests.kvstore.cluster import ENVIRONMENT, Kvd, kvctl, run, started, within
 from tests.kvstore.kvctl.scripted_server import ScriptedServer, commit, item, serving
 from tests.support.environment.network_namespaces import command, first_line, forbidden_path
@@ -420,6 +422,16 @@ def test_lost_lock_ends_forking_program(kvd: Kvd) -> None:
     with running_under_lock(kvd, "forking", script) as process:
         revoke_lock(kvd, "forking")
         process.communicate(timeout=TIMEOUT / 2)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, listing processes needs an import")
+def test_watchdog_imports_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    source, start = Path(child_watchdog.__file__).read_text(), "run_witness(int("
+    assert start in source
+    (tmp_path / "watchdog.py").write_text(source.replace(start, f"sys.meta_path.clear(); {start}"))
+    monkeypatch.setattr(child_watchdog, "__file__", str(tmp_path / "watchdog.py"))
+    with interruptible() as stop_signal:
+        assert child_command.run(["sh", "-c", "exit $CODE"], {"CODE": "3"}, stop_signal) == 3
 
 
 PRIVILEGED_COMMAND = """
