@@ -5,6 +5,7 @@ import math
 import struct
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -425,8 +426,8 @@ def test_missing_external_codec_is_reported(
 
 def test_xdrlib3_reads_and_writes_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Check that tests which compare with the interpreter compare with foreign code."""
-    monkeypatch.setattr(xdrlib3.Unpacker, "unpack_int", lambda _: 7)
-    monkeypatch.setattr(xdrlib3.Packer, "pack_int", lambda packer, _: packer.pack_uint(7))
+    sevens = SimpleNamespace(pack=lambda *_: b"\0\0\0\7", unpack=lambda *_: (7,))
+    monkeypatch.setattr(xdrlib3, "struct", sevens)
     integer = xdr_types.Integer(32, signed=True)
     assert encode({}, integer, 0) == b"\0\0\0\7"
     assert decode_at({}, integer, bytes(4), 0, 4)[0] == 7

@@ -3,7 +3,7 @@
 `xdrlib3` reads and writes the numbers and the padding, so generated codecs are tested against it.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from struct import calcsize, unpack
 from typing import Any, Final
@@ -37,18 +37,21 @@ from rpcgen_py.runtime.xdr.interpreter.types import (
 )
 from rpcgen_py.runtime.xdr.primitives import DEFAULT_LIMIT, count_empty, counting_limit
 
-_ANY_BITS: Final[Mapping[xdr.Integer | xdr.Float, tuple[str, str]]] = {
-    xdr.Integer(32, signed=True): ("int", "i"),
-    xdr.Integer(32, signed=False): ("uint", "I"),
-    xdr.Integer(64, signed=True): ("hyper", "q"),
-    xdr.Integer(64, signed=False): ("uhyper", "Q"),
-    xdr.Float(32): ("float", "f"),
-    xdr.Float(64): ("double", "d"),
+_INTEGERS: Final = {
+    (32, True): (Unpacker.unpack_int, Packer.pack_int, "i"),
+    (32, False): (Unpacker.unpack_uint, Packer.pack_uint, "I"),
+    (64, True): (Unpacker.unpack_hyper, Packer.pack_hyper, "q"),
+    (64, False): (Unpacker.unpack_uhyper, Packer.pack_uhyper, "Q"),
 }
-"""The types for which all bit patterns are valid: their `xdrlib3` names and `struct` codes.
+"""By width and signedness, the methods of `xdrlib3` and the code of `struct`.
 
-`struct` reads arrays of them ten times as fast as `xdrlib3`.
+`struct` reads arrays of numbers ten times as fast as `xdrlib3`.
 """
+
+_FLOATS: Final = {
+    32: (Unpacker.unpack_float, Packer.pack_float, "f"),
+    64: (Unpacker.unpack_double, Packer.pack_double, "d"),
+}
 
 
 def decode(types: Types, type_: Encodable, data: bytes, limit: int = DEFAULT_LIMIT) -> Any:
@@ -115,7 +118,7 @@ class _Decoder:
             case xdr.Enum():
                 step = self._enum(concrete, path)
             case xdr.Float():
-                step = self._read(_ANY_BITS[concrete][0], path)
+                step = self._read(_FLOATS[concrete.bits][0], path)
             case xdr.Opaque():
                 step = self._bytes(concrete.max_length, path)
             case xdr.Union():
@@ -138,44 +141,50 @@ class _Decoder:
                 step = None
         return step
 
-    def _read(self, name: str, path: Path, *arguments: object) -> Any:
-        """Read a value whose type has this name in `xdrlib3`."""
+    def _read[T](self, method: Callable[[Unpacker], T], path: Path) -> T:
         try:
-            return getattr(self.unpacker, f"unpack_{name}")(*arguments)
+            return method(self.unpacker)
         except EOFError:
-            detail = f"the data ends inside this value, at byte {len(self.data)}"
-            raise problem(detail, path, kind=IncompleteDataError) from None
+            raise self._incomplete(path) from None
+
+    def _incomplete(self, path: Path) -> XdrError:
+        detail = f"the data ends inside this value, at byte {len(self.data)}"
+        return problem(detail, path, kind=IncompleteDataError)
 
     def _fixed_bytes(self, size: int, path: Path) -> bytes:
         """Read `size` bytes, and skip their padding."""
-        return bytes(self._read("fopaque", path, size))
+        try:
+            return bytes(self.unpacker.unpack_fopaque(size))
+        except EOFError:
+            raise self._incomplete(path) from None
 
     def _integer(self, integer: xdr.Integer, path: Path) -> int:
-        name = "int" if integer.bits < 32 else _ANY_BITS[integer][0]
-        return to_integer(integer, self._read(name, path), path)
+        if integer.bits < 32:
+            return to_integer(integer, self._read(Unpacker.unpack_int, path), path)
+        return self._read(_INTEGERS[integer.bits, integer.signed][0], path)
 
     def _bool(self, path: Path) -> bool:
-        value = self._read("uint", path)
+        value = self._read(Unpacker.unpack_uint, path)
         if value not in {0, 1}:
             raise problem(f"{value} is neither 0 (false) nor 1 (true)", path)
         return bool(value)
 
     def _enum(self, enum: xdr.Enum, path: Path) -> int:
-        value: int = self._read("int", path)
+        value: int = self._read(Unpacker.unpack_int, path)
         if not enum_has(enum, value):
             detail = f"{value} is not a value of enum {enum.name} (--open-enums keeps such values)"
             raise problem(detail, path)
         return value
 
     def _bytes(self, max_length: int | None, path: Path) -> bytes:
-        length = self._read("uint", path)
+        length = self._read(Unpacker.unpack_uint, path)
         check_length(length, max_length, self.limit, path, "bytes")
         return self._fixed_bytes(length, path)
 
     def _chars(self, chars: xdr.CharArray, path: Path) -> bytes:
         count = chars.size
         if count is None:
-            count = self._read("uint", path)
+            count = self._read(Unpacker.unpack_uint, path)
             check_length(count, chars.max_length, self.limit, path, "characters")
         words = self._fixed_bytes(4 * count, path)
         try:
@@ -184,7 +193,7 @@ class _Decoder:
             raise problem("some characters do not fit in a byte", path) from None
 
     def _count(self, array: xdr.Array, path: Path) -> int:
-        count: int = self._read("uint", path)
+        count: int = self._read(Unpacker.unpack_uint, path)
         min_size = check_count(self.types, array, count, self.limit, path, self.sizes)
         available = len(self.data) - self.unpacker.get_position()
         if min_size > available:
@@ -194,8 +203,8 @@ class _Decoder:
 
     def _elements(self, element: xdr.Type, count: int, path: Path, depth: int) -> Walk:
         concrete = resolve(self.types, element)
-        if isinstance(concrete, xdr.Integer | xdr.Float) and concrete in _ANY_BITS:
-            layout = f">{count}{_ANY_BITS[concrete][1]}"
+        if code := _struct_code(concrete):
+            layout = f">{count}{code}"
             return list(unpack(layout, self._fixed_bytes(calcsize(layout), path)))
         if not minimum_size(self.types, element, self.sizes):
             count_empty(self.limit, count)
@@ -247,6 +256,13 @@ class _Decoder:
         except XdrError as error:
             raise problem(error.detail, path, error.path, type(error)) from None
         return self._fixed_bytes(end - start, path)
+
+
+def _struct_code(type_: Encodable) -> str:
+    """Return the code of `struct` for a number whose bit patterns are all valid, or else ""."""
+    if isinstance(type_, xdr.Integer) and type_.bits >= 32:
+        return _INTEGERS[type_.bits, type_.signed][2]
+    return _FLOATS[type_.bits][2] if isinstance(type_, xdr.Float) else ""
 
 
 def encode(types: Types, type_: Encodable, value: object, limit: int = DEFAULT_LIMIT) -> bytes:
@@ -320,10 +336,6 @@ class _Encoder:
                     raise mismatch("None", value, path)
         return step
 
-    def _number(self, name: str, value: float) -> None:
-        """Append a number whose type has this name in `xdrlib3`."""
-        getattr(self.packer, f"pack_{name}")(value)
-
     def _padded(self, data: bytes) -> None:
         self.packer.pack_fopaque(len(data), data)
 
@@ -331,15 +343,15 @@ class _Encoder:
         if isinstance(value, bool) or not isinstance(value, (float, int)):
             raise mismatch("a float", value, path)
         try:
-            self._number("float" if bits == 32 else "double", value)
+            _FLOATS[bits][1](self.packer, value)
         except ConversionError, OverflowError:
             raise problem(f"{value} does not fit {bits} bits", path) from None
 
     def _integer(self, integer: xdr.Integer, value: object, path: Path) -> None:
         if isinstance(value, bool) or not isinstance(value, int):
             raise mismatch("an int", value, path)
-        value = to_integer(integer, value, path)
-        self._number("int" if integer.bits < 32 else _ANY_BITS[integer][0], value)
+        pack = Packer.pack_int if integer.bits < 32 else _INTEGERS[integer.bits, integer.signed][1]
+        pack(self.packer, to_integer(integer, value, path))
 
     def _enum(self, enum: xdr.Enum, value: object, path: Path) -> None:
         if isinstance(value, bool) or not isinstance(value, int):
@@ -393,8 +405,7 @@ class _Encoder:
         self.packer.pack_uint(0)
 
     def _fields(self, fields: tuple[xdr.Field, ...], value: object, path: Path, depth: int) -> Walk:
-        names = [field.name for field in fields]
-        members = _members(value, names, path)
+        members = _members(value, {field.name: None for field in fields}, path)
         for field in fields:
             yield self.append_value(field.type, members[field.name], (path, field.name), depth)
 
@@ -431,8 +442,8 @@ def _items(value: object, path: Path) -> Sequence[Any]:
     raise mismatch("a list", value, path)
 
 
-def _members(value: object, names: Sequence[str], path: Path) -> Mapping[str, Any]:
-    if not isinstance(value, Mapping):
+def _members(value: object, names: Collection[str], path: Path) -> Mapping[str, Any]:
+    if not isinstance(value, (dict, Mapping)):  # the test for an abstract class is slow
         raise mismatch("a dict", value, path)
     for name in names:
         if name not in value:
