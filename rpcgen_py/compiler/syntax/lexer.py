@@ -217,7 +217,8 @@ class Cursor:
 
     def is_at(self, *texts: str) -> bool:
         """Return whether the current token is one of these words or punctuators."""
-        return self.current.text in texts and self.current.kind in {"word", "punctuator"}
+        token = self._tokens[self.index]
+        return token.text in texts and token.kind in {"word", "punctuator"}
 
     def accept(self, text: str) -> bool:
         """Advance if the current token is `text`, and return whether it was."""
