@@ -1,4 +1,4 @@
-"""Long arrays of bools and enums are checked as a whole, with the same results as one by one."""
+"""Long arrays of bools, enums and strings are packed at once, with the results of one by one."""
 
 from __future__ import annotations
 
@@ -21,6 +21,9 @@ enum color { BLACK = -5, RED = 0, GREEN = 1, WHITE = 1000 };
 enum shape { DOT = 1, LINE = 2 };
 typedef bool flag;
 typedef color tint;
+typedef string text<>;
+typedef string label<40>;
+struct texts { int before; text items<>; label labels<100>; hyper after; };
 """
 SOURCE += "".join(
     f"""
@@ -141,3 +144,32 @@ def test_long_array_runs_no_code_per_element(module: Any, element: str, kind: st
         finally:
             sys.settrace(previous)
         assert 0 < len(events) < LENGTH
+
+
+@pytest.mark.parametrize("length", [0, 16, 17, LENGTH])
+def test_strings_match_xdrlib(module: Any, length: int) -> None:
+    rng = random.Random(length)  # noqa: S311 (test data)
+    for letters in "ab%\0", "aé€%", "a\udcff":
+        # The length 37 is encoded as "%".
+        items = [
+            "".join(rng.choices(letters, k=rng.choice([0, 1, 37, 300]))) for _ in range(length)
+        ]
+        labels = [item[:10] for item in items]
+        reference = xdrlib3.Packer()
+        reference.pack_int(7)
+        for strings in items, labels:
+            encoded = [string.encode("utf-8", "surrogateescape") for string in strings]
+            reference.pack_array(encoded, reference.pack_string)
+        reference.pack_hyper(-1)
+        assert module.texts(7, items, labels, -1).to_xdr() == reference.get_buffer()
+
+
+@pytest.mark.parametrize("length", [1, LENGTH - 1])
+@pytest.mark.parametrize("invalid", ["é" * 21, "\ud800", 5, None])
+def test_invalid_string_is_named(module: Any, length: int, invalid: object) -> None:
+    labels = ["é" * 20] * length
+    module.texts(7, ["x" * 200] * length, labels, 0).to_xdr(limit=200)
+    with pytest.raises(XdrError, match=rf"^labels\[{length}\]: "):
+        module.texts(7, (), [*labels, invalid], 0).to_xdr()
+    with pytest.raises(XdrError, match=rf"^items\[{length}\]: 201 bytes"):
+        module.texts(7, [*labels, "x" * 201], (), 0).to_xdr(limit=200)
