@@ -243,14 +243,6 @@ class _OursAsync(_Ours):
         async with self._client.view(prefix=job.key) as view:
             assert len(view) == job.size
 
-    async def contend(self, job: Job) -> None:
-        async def count(client: kvstore.AsyncStore) -> None:
-            for _ in range(INCREMENTS):
-                await client.increment(job.key)
-
-        self._clients = self._clients or [await _result(self._connect()) for _ in range(job.size)]
-        await asyncio.gather(*map(count, self._clients))
-
 
 class _Aetcd(_Methods):
     """The operations with aetcd."""

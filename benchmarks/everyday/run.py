@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import kvstore
 from benchmarks.c_library.build import link_with_library
-from benchmarks.everyday import lifecycle, policy, rpc, standby
+from benchmarks.everyday import kerberos, lifecycle, policy, rpc, standby
 from benchmarks.everyday.clients import INCREMENTS, Clients, Job, pair_up
 from benchmarks.everyday.commands import Commands
 from benchmarks.everyday.measure import Comparison, Use, compare
@@ -62,8 +62,9 @@ QUICK_SIZES = Sizes(10, 200, 400, 20, 500)
 
 def run(*, quick: bool) -> Section:
     """Measure all uses."""
-    require_programs("etcd", "etcdctl", "go", "rpcgen", "gcc", "rpcinfo")
+    require_programs("etcd", "etcdctl", "go", "rpcgen", "gcc", "rpcinfo", "kinit")
     require_module("aetcd")
+    require_module("gssapi", "run: pip install gssapi")
     seed = int(os.environ.get("SEED") or secrets.randbelow(1_000_000))
     with (
         # In the current directory and not in /tmp, which may be in memory.
@@ -99,7 +100,8 @@ def _row(comparison: Comparison) -> Row:
 
 def _all_uses(directory: Path, random: Random, sizes: Sizes) -> Generator[Use]:
     """Yield each use while its servers run. A use may need what an earlier one has written."""
-    parts = [directory / name for name in ("rpc", "lifecycle", "built-in", "on-etcd", "tls")]
+    names = "rpc", "lifecycle", "built-in", "on-etcd", "tls", "kerberos"
+    parts = [directory / name for name in names]
     for part in parts:
         part.mkdir()
     yield from rpc.uses(parts[0], random, (sizes.few, sizes.elements))
@@ -107,6 +109,7 @@ def _all_uses(directory: Path, random: Random, sizes: Sizes) -> Generator[Use]:
     yield from _built_in_uses(parts[2], random, sizes)
     yield from _uses_on_etcd(parts[3], random, sizes)
     yield from _uses_with_tls(parts[4], random, sizes)
+    yield from kerberos.uses(parts[5])
 
 
 def _built_in_uses(directory: Path, random: Random, sizes: Sizes) -> Iterator[Use]:
