@@ -265,6 +265,10 @@ class SignedCall(Struct, gc=False):
     proc: int = DATA
     sequences: tuple[bytes, ...] = ()
 
+    @property
+    def is_header_only(self) -> bool:
+        return self.context.service == NONE
+
     def protect(self, call: bytes, args: bytes) -> bytes:
         context = self.context
         context.sequence += 1

@@ -234,6 +234,10 @@ class _SignedCall(msgspec.Struct, gc=False):
     sequence: bytes
     args: bytes
 
+    @property
+    def is_header_only(self) -> bool:
+        return self.service == NONE
+
     def open(self) -> bytes:
         if self.service == NONE:
             return self.args
