@@ -19,6 +19,7 @@ import kvstore
 from benchmarks.everyday.measure import Cost, Side, Use, measure
 from benchmarks.everyday.stores import TTL, TXN_SIZE, Store, encode
 from examples.store import worker
+from rpcgen_py import TlsOptions
 
 INCREMENTS = 10
 """The increments of each client that contends for a key. The workers have this number, too."""
@@ -244,19 +245,22 @@ class _OursAsync(_Ours):
             assert len(view) == job.size
 
 
+def _channel_factory(tls: TlsOptions | None) -> Any:
+    import grpc
+
+    if tls is None:
+        return grpc.aio.insecure_channel
+    files = (Path(path).read_bytes() for path in (tls.ca, tls.key, tls.cert))
+    return partial(grpc.aio.secure_channel, credentials=grpc.ssl_channel_credentials(*files))
+
+
 class _Aetcd(_Methods):
     """The operations with aetcd."""
 
     _lease = 0
 
     async def open(self) -> None:
-        import grpc
-
-        self._open_channel = grpc.aio.insecure_channel
-        if tls := self.store.tls:
-            files = (Path(path).read_bytes() for path in (tls.ca, tls.key, tls.cert))
-            credentials = grpc.ssl_channel_credentials(*files)
-            self._open_channel = partial(grpc.aio.secure_channel, credentials=credentials)
+        self._open_channel = _channel_factory(self.store.tls)
         self._client = await self._connect()
 
     async def _connect(self) -> Any:
