@@ -1,7 +1,7 @@
 """Large calls: `echo KIND` serves, and `echo KIND PORT CALLS SIZE` prints the seconds of its calls.
 
 KIND is `threads`, `asyncio` or `grpcio`. grpcio gets bare bytes, which spares it protobuf's copies.
-The threaded server requires Kerberos if KRB5_KTNAME names its keytab.
+The threaded server also accepts Kerberos if KRB5_KTNAME names its keytab.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ from typing import Any
 import uvloop
 
 import rpcgen_py
+from rpcgen_py.runtime.auth.flavor import default_flavors
 
 INTERFACE = Path(__file__).with_name("echo.x")
 
@@ -33,8 +34,8 @@ def _announce(port: int | None) -> None:
 
 
 def _serve_threads() -> None:
-    flavors = [rpcgen_py.KerberosServer()] if "KRB5_KTNAME" in os.environ else None
-    with rpcgen_py.Server(flavors=flavors) as server:
+    kerberos = [rpcgen_py.KerberosServer()] if "KRB5_KTNAME" in os.environ else []
+    with rpcgen_py.Server(flavors=[*default_flavors(), *kerberos]) as server:
         server.add(_handler(rpcgen_py.load(INTERFACE).ECHO_V1Server))
         _announce(server.listen("tcp://127.0.0.1:0").port)
         server.serve_forever()
