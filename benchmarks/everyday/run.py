@@ -136,7 +136,10 @@ def _built_in_uses(directory: Path, random: Random, sizes: Sizes) -> Iterator[Us
             ("etcd's API in Go", "etcd"): (clients.worker(go_worker, kvd.endpoint, kvd), go),
             ("etcd's API in JSON", "etcd"): (clients.json(kvd), clients.json(etcd)),
         }
-        yield from _writing_commands(commands, sizes)
+        yield from commands.coordination()
+        yield from commands.history(sizes.changes)
+        yield from commands.many_writes(sizes.many)
+        yield from commands.put_and_get()
         yield from commands.single_keys()
         yield from standby.uses(etcd, random)
         for job in folders, *_jobs(sizes):
@@ -156,7 +159,8 @@ def _uses_on_etcd(directory: Path, random: Random, sizes: Sizes) -> Iterator[Use
         keys = _fill(random, sizes.few, kvd, etcd) | _fill(random, sizes.many, kvd, etcd)
         folders = _fill_folders(random, sizes.many, kvd, etcd)
         yield from commands.read_prefix(_prefix(sizes.many), sizes.many)
-        yield from _writing_commands(commands, sizes)
+        yield from commands.coordination()
+        yield from commands.put_and_get()
         clients = _open_clients(stack, directory, random, keys)
         pair = clients.ours(kvd, is_blocking=True), clients.aetcd(etcd)
         for job in folders, *_jobs(sizes):
@@ -230,13 +234,6 @@ def _open_clients(
     values = directory / "values"
     values.write_text(draw_text(random, max(VALUE_SIZES.values())))
     return Clients(stack, stack.enter_context(asyncio.Runner()), values, keys)
-
-
-def _writing_commands(commands: Commands, sizes: Sizes) -> Iterator[Use]:
-    yield from commands.coordination()
-    yield from commands.history(sizes.changes)
-    yield from commands.many_writes(sizes.many)
-    yield from commands.put_and_get()
 
 
 def _jobs(sizes: Sizes) -> Iterator[Job]:
