@@ -73,14 +73,14 @@ class Comparison:
         for (program, version, number), old in _declarations(self._old):
             same = unchanged.get(((program, version, number), str(old)))
             new = same or new_procedures.get((program, version, number))
-            path = _path(self._old, old)
+            path = _path(old)
             new_number = new_numbers.get((program, version, old.procedure.name), number)
             name = f"procedure {number} of version {version} of program {program:#x}"
             is_null = not number and not _arguments(old) and old.procedure.result == ir.Void()
             if new_number != number and not same:
                 self._report(path, f"number {number} became {new_number}", self._old)
             elif new is not None:
-                path = _path(self._new, new)
+                path = _path(new)
                 if old_numbers.get(str(new), (program, version))[:2] != (program, version):
                     self._report(path, f"replaces {old} as {name}")
                 self._compare_fields(_arguments(old), _arguments(new), path)
@@ -97,7 +97,7 @@ class Comparison:
         for old, new in renamed:
             if counts[_signature(self._old, old)] > 1:
                 change = f"has the number of {old.procedure.name}; check that it means the same"
-                self._report(_path(self._new, new), change)
+                self._report(_path(new), change)
 
     def _compare_stored_types(self) -> None:
         """Compare types that no procedure uses, because they may describe file formats."""
@@ -251,9 +251,8 @@ def _numbers_by_version(
     return versions
 
 
-def _path(unit: ir.Unit, declaration: QualifiedProcedure) -> tuple[str, ...]:
-    module = next(key[0] for key, item in unit.index.items() if item is declaration.program)
-    return module, *(part.name for part in declaration.parts())
+def _path(declaration: QualifiedProcedure) -> tuple[str, ...]:
+    return declaration.module, *(part.name for part in declaration.parts())
 
 
 def versions_of(unit: ir.Unit) -> set[tuple[int, ...]]:

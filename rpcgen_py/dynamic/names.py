@@ -17,8 +17,9 @@ _MAX_NAMES: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class QualifiedProcedure:
-    """The declaration of a procedure, with its program and version."""
+    """The declaration of a procedure, with its module, program and version."""
 
+    module: str
     program: ir.Program
     version: ir.Version
     procedure: ir.Procedure
@@ -39,7 +40,7 @@ def procedures(unit: ir.Unit) -> Iterator[QualifiedProcedure]:
             if isinstance(program, ir.Program):
                 for version in program.versions:
                     for procedure in version.procedures:
-                        yield QualifiedProcedure(program, version, procedure)
+                        yield QualifiedProcedure(module, program, version, procedure)
 
 
 def find_procedure(unit: ir.Unit, name: str) -> QualifiedProcedure:
