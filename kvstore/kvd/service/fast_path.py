@@ -119,7 +119,8 @@ class GetFastPath(msgspec.Struct, eq=False):
         if record[offset + (size + 3 & -4) :] != _NEWEST or not size or len(record) > MAX_RECORD:
             return False
         key = record[offset : offset + size]
-        if self.readable_ranges and not self.readable_ranges.includes(key, key + b"\0"):
+        ranges = self.readable_ranges
+        if ranges is not None and not ranges.includes(key, key + b"\0"):
             return False
         header = self.header
         if header.consistency != _LINEARIZABLE:

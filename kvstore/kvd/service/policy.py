@@ -31,6 +31,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from types import MappingProxyType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Protocol
+from weakref import WeakValueDictionary
 
 from msgspec import Meta, Struct, convert, field
 
@@ -323,6 +324,7 @@ class Policy:
         """True if everyone may do everything."""
         self._rules_by_identity: dict[Identity, tuple[Rule, ...]] = {}
         self._ranges: dict[tuple[Identity, Operation, bytes | None], AllowedRanges] = {}
+        self._ranges_by_rules = WeakValueDictionary[tuple[int, ...], AllowedRanges]()
 
     def authorize(
         self,
@@ -384,13 +386,21 @@ class Policy:
         if (ranges := self._ranges.get((identity, operation, namespace))) is None:
             if len(self._ranges) >= MAX_CACHED:
                 self._ranges.clear()
-            ranges = self._ranges[identity, operation, namespace] = AllowedRanges(
-                span
+            rules = [
+                rule
                 for rule in self._rules_for(identity)
                 if operation in rule.operations
                 and (rule.namespaces is None or namespace in rule.namespaces)
-                for span in rule.spans
-            )
+            ]
+            ranges = self._ranges[identity, operation, namespace] = self._ranges_of(rules)
+        return ranges
+
+    def _ranges_of(self, rules: Sequence[Rule]) -> AllowedRanges:
+        """Return the ranges of these rules. They can be large, so callers share them."""
+        key = tuple(map(id, rules))
+        if (ranges := self._ranges_by_rules.get(key)) is None:
+            spans = (span for rule in rules for span in rule.spans)
+            ranges = self._ranges_by_rules[key] = AllowedRanges(spans)
         return ranges
 
     def _allows(

@@ -24,6 +24,7 @@ from kvstore.kvd.service.forwarding import LeaderForwarder
 from kvstore.kvd.service.kv_service import KvService
 from kvstore.kvd.service.policy import (
     ALL_KEYS,
+    MAX_CACHED,
     PROVED,
     AccountIdentity,
     Operation,
@@ -222,6 +223,16 @@ def test_readable_keys_need_caller_operation_and_namespace() -> None:
     for namespace, expected in (b"", [b"a"]), (b"other", [b"a", b"c"]):
         readable = [k for k in (b"a", b"b", b"c", b"d") if policy.may_read(ALICE, namespace, k)]
         assert readable == expected
+
+
+def test_callers_with_same_rules_share_ranges() -> None:
+    policy = parse_policy(f'{RULE}prefixes = ["a"]\n{RULE}prefixes = ["b"]\nnamespaces = ["own"]\n')
+    ranges = policy.allowed_ranges(ALICE, Operation.READ, b"")
+    for port in range(2 * MAX_CACHED):
+        caller = Identity(auth_flavor.AUTH_NONE, Peer("tcp", "10.0.0.1", port))
+        assert policy.allowed_ranges(caller, Operation.WRITE, b"%d" % port) is ranges
+    assert policy.may_read(ALICE, b"own", b"b")
+    assert not policy.may_read(ALICE, b"", b"b")
 
 
 def test_rule_set_has_only_rules_of_caller() -> None:
