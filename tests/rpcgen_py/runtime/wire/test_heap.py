@@ -8,16 +8,20 @@ import pytest
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 PROGRAM = """
-import sys
+import socket, sys
 from rpcgen_py.runtime.protocol.client_core import ClientCore
 from rpcgen_py.runtime.wire.heap import pin_heap
+from rpcgen_py.vxi11.rpc import CoreChannel
 
+listener = socket.create_server(("127.0.0.1", 0))
+channel = CoreChannel(f"tcp://127.0.0.1:{listener.getsockname()[1]}", 60)
 message, other_data = (b"x" * (int(mebibytes) << 20) for mebibytes in sys.argv[1:])
 before = sys.getrefcount(message)
-pin_heap(message)
-print(sys.getrefcount(message) - before)
-ClientCore().disconnect("closed")
-print(sys.getrefcount(message) - before)
+for disconnect in lambda: ClientCore().disconnect("closed"), channel.close:
+    pin_heap(message)
+    print(sys.getrefcount(message) - before)
+    disconnect()
+    print(sys.getrefcount(message) - before)
 """
 
 
@@ -26,4 +30,4 @@ print(sys.getrefcount(message) - before)
 )
 def test_small_process_pins_message_until_disconnect(message, other_data, is_pinned):
     command = [sys.executable, "-c", PROGRAM, str(message), str(other_data)]
-    assert subprocess.check_output(command, text=True).split() == [str(is_pinned), "0"]
+    assert subprocess.check_output(command, text=True).split() == [str(is_pinned), "0"] * 2
