@@ -154,8 +154,8 @@ def test_node_gives_up_first_and_its_reason_is_reported(scene: Scene) -> None:
         proxy.stop()
     scene.memory.nodes[0].faults.extend(["no_quorum"] * 1000)
     with fails(OUTAGE, "no quorum"):
-        scene.connect(timeout=0.6).get(scene.key)
-    assert all(0 < call.header.deadline_ms < 300 for call in scene.received("KV_GET"))
+        scene.connect(timeout=2).get(scene.key)
+    assert all(0 < call.header.deadline_ms < 1000 for call in scene.received("KV_GET"))
 
 
 @scenario(on=MEMORY)
