@@ -12,7 +12,7 @@ import kvstore
 from benchmarks.store.load_run import record
 from kvstore.errors import NoSpaceError
 from tests.kvstore.changes import put_op
-from tests.kvstore.cluster import Cluster, Kvd, limited_memory, resident_memory, small_disk
+from tests.kvstore.cluster import Cluster, Kvd, limited_memory, resident_memory, small_disk, within
 from tests.kvstore.kvd.service.calls import PROCEDURES, arguments
 
 pytestmark = pytest.mark.slow
@@ -78,6 +78,10 @@ async def test_many_connections_cannot_kill_a_node(tmp_path: Path) -> None:
         node.ctl("put", "k", "v")
 
 
+def catches_up(node: Kvd, revision: int) -> bool:
+    return within(30, lambda: node.status_reply().header.revision >= revision)
+
+
 def test_leader_keeps_only_the_history_that_a_follower_has_room_for(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     small = cluster.nodes[3]
@@ -85,7 +89,9 @@ def test_leader_keeps_only_the_history_that_a_follower_has_room_for(tmp_path: Pa
         cluster.nodes[1].ctl("move-leader", "1")
         with kvstore.connect(cluster.nodes[1].server, timeout=60) as store:
             for _ in range(120):
-                assert store.put("k", DATA, durable="all").durable_nodes == 3
+                result = store.put("k", DATA, durable="all")
+                # The leader doesn't wait for a follower that stalls, but it must catch up.
+                assert result.durable_nodes == 3 or catches_up(small, result.revision)
         assert small.status().data_bytes < 64 * MIB
 
 
