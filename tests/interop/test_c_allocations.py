@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from tests.interop.c_library import LIBRARY, CLibrary
 from tests.interop.c_operations import Operations
 from tests.interop.c_programs import SOURCES

@@ -21,7 +21,7 @@ from msgspec.structs import asdict, replace
 
 from kvstore._generated import admin, kv
 from kvstore.hotcache.layout import Geometry
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from tests.interop.c_library import GUARDED_MMAP, CLibrary, build_library_for_fuzzers
 from tests.interop.c_operations import (
     ACCEPTED,

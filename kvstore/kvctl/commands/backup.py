@@ -143,7 +143,7 @@ def _read_policy(options: argparse.Namespace) -> str | None:
     """Return the text of the `--policy` file, or None. Raises `InvalidRequestError`."""
     if options.policy is None:
         return None
-    from kvstore.kvd.service.policy import PolicyError, read_policy
+    from kvstore.kvd.access.policy import PolicyError, read_policy
 
     try:
         return read_policy(options.policy).source

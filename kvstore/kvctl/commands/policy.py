@@ -31,9 +31,7 @@ from kvstore.kvctl.base.output import (
     write_line,
     write_pairs,
 )
-from kvstore.kvd.config import PLAIN_TCP_WARNING
-from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.service.policy import (
+from kvstore.kvd.access.policy import (
     ALL_KEYS,
     ON_KEYS,
     Operation,
@@ -41,8 +39,10 @@ from kvstore.kvd.service.policy import (
     parse_policy,
     read_policy,
 )
+from kvstore.kvd.access.subjects import normalize_subject
+from kvstore.kvd.config import PLAIN_TCP_WARNING
+from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.service.procedures import single_key_range
-from kvstore.kvd.service.subjects import normalize_subject
 from rpcgen_py import Identity, Peer, ProcessCredentials
 
 assert sys.platform != "win32"  # noqa: S101 (for mypy; `main` does not import this on Windows)
@@ -280,7 +280,7 @@ def _caller_identity(caller: str, host: str) -> Identity:
 
 def run_policy_password(options: argparse.Namespace) -> None:
     """Hash a password from the terminal or from standard input."""
-    from kvstore.kvd.service.accounts import MAX_PASSWORD_LENGTH, hash_password
+    from kvstore.kvd.access.accounts import MAX_PASSWORD_LENGTH, hash_password
 
     if sys.stdin.isatty():
         from getpass import getpass
@@ -300,7 +300,7 @@ def run_policy_password(options: argparse.Namespace) -> None:
 
 def _checked_password(text: str) -> str:
     """Return a new password. Raises `InvalidRequestError` if it is too short or too long."""
-    from kvstore.kvd.service.accounts import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH
+    from kvstore.kvd.access.accounts import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH
 
     if not text:
         raise InvalidRequestError("the password is empty; type one, or write it to standard input")

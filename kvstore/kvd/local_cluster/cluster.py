@@ -22,6 +22,7 @@ from kvstore.client.connect import connect, parse_store_arguments
 from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.cluster_key import ClusterKeyError, default_key_file, read_key
 from kvstore.errors import KvError
+from kvstore.kvd.access.local_users import OPEN_WARNING, can_identify_users
 from kvstore.kvd.config import DEFAULT_PORT
 from kvstore.kvd.local_cluster.cluster_file import NO_RPCBIND_MARKER
 from kvstore.kvd.local_cluster.directory import create_certificates, select_nodes
@@ -35,7 +36,6 @@ from kvstore.kvd.local_cluster.failed_nodes import (
     settle_members,
 )
 from kvstore.kvd.local_cluster.processes import allow_user_options
-from kvstore.kvd.service.local_users import OPEN_WARNING, can_identify_users
 from kvstore.kvd.service.status import STATUS_PAGE
 from rpcgen_py import Address
 from rpcgen_py.errors import RpcError

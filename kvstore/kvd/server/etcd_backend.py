@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore._generated import kv
+from kvstore.kvd.access.policy import read_policy
 from kvstore.kvd.engine.cluster.peers.discovery import StartupError
 from kvstore.kvd.engine.etcd import EtcdOptions
 from kvstore.kvd.engine.etcd.client import EtcdClient
@@ -19,7 +20,6 @@ from kvstore.kvd.server.listeners import load_certificates
 from kvstore.kvd.server.logs import StatusOutput
 from kvstore.kvd.server.options import KvdOptions
 from kvstore.kvd.server.process import POLICY_IGNORED, Frontend, load_cluster_key
-from kvstore.kvd.service.policy import read_policy
 
 POLICY_TIMEOUT: Final = 5.0
 """Timeout in seconds for storing the initial policy."""

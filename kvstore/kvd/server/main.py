@@ -11,6 +11,7 @@ from typing import Final
 from _sunrpc_stdlib.entry_points import replace_closed_streams
 from _sunrpc_stdlib.guards.probes import exists
 from kvstore.cluster_key import ClusterKeyError
+from kvstore.kvd.access.policy import PolicyError, read_policy
 from kvstore.kvd.engine.cluster.peers.discovery import MemberRefusedError, StartupError
 from kvstore.kvd.engine.cluster.replica.interfaces import NodeUnavailableError
 from kvstore.kvd.engine.memory import memory_limit
@@ -20,7 +21,6 @@ from kvstore.kvd.server.listeners import ListenError, accepted_flavors, load_cer
 from kvstore.kvd.server.logs import BackgroundLogHandler, StatusOutput, configure
 from kvstore.kvd.server.options import KvdOptions, parse
 from kvstore.kvd.server.process import Backend, load_cluster_key, run
-from kvstore.kvd.service.policy import PolicyError, read_policy
 from kvstore.kvd.storage.errors import CorruptionError, StorageError, directory_error_message
 from rpcgen_py.errors import RpcError
 

@@ -18,6 +18,7 @@ from msgspec import structs
 
 from kvstore._generated import admin, kv
 from kvstore.cluster_key import admin_proof
+from kvstore.kvd.access.policy import PROVED, caller_of, is_operator, log_denial, parse_policy
 from kvstore.kvd.engine.addresses import member_address
 from kvstore.kvd.engine.admin_snapshots import AdminSnapshots
 from kvstore.kvd.engine.cluster.replica.membership import Membership
@@ -33,7 +34,6 @@ from kvstore.kvd.mvcc.keyspace import CLUSTER, POLICY
 from kvstore.kvd.mvcc.log_commands import NOTHING, replace_policy
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.forwarding import AUTHORIZED, ask_member
-from kvstore.kvd.service.policy import PROVED, caller_of, is_operator, log_denial, parse_policy
 from kvstore.kvd.service.requests import RequestTracker, check_request, reply_header, to_kv_error
 from rpcgen_py.errors import AuthError, AuthStat
 
@@ -42,13 +42,13 @@ if TYPE_CHECKING:
 
     from msgspec import Struct
 
+    from kvstore.kvd.access.policy import CallContext
     from kvstore.kvd.engine.cluster.node.node import Node
     from kvstore.kvd.engine.interface import Engine
     from kvstore.kvd.engine.results import MemberView
     from kvstore.kvd.mvcc.snapshot_writer import FrozenState
     from kvstore.kvd.service.forwarding import LeaderForwarder
     from kvstore.kvd.service.health import Outage
-    from kvstore.kvd.service.policy import CallContext
     from kvstore.kvd.service.procedures import AnySpec, Arguments, ProcedureSpec
     from kvstore.kvd.service.requests import Request
     from rpcgen_py import Context, Identity

@@ -46,11 +46,11 @@ from typing import Any, Final
 import msgspec
 
 from kvstore._generated import kv
+from kvstore.kvd.access.allowed_ranges import AllowedRanges
+from kvstore.kvd.access.policy import PROVED, Operation, Policy
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.interface import NodeView, ReadIndexBatch, ReadItem
 from kvstore.kvd.mvcc.log_commands import ANY_POLICY
-from kvstore.kvd.service.allowed_ranges import AllowedRanges
-from kvstore.kvd.service.policy import PROVED, Operation, Policy
 from kvstore.kvd.service.procedures import GET
 from kvstore.kvd.service.requests import Request, RequestTracker, reply_header
 from rpcgen_py.lowlevel import LAST, PLAIN_SUCCESS, Call, ServerStream

@@ -5,7 +5,7 @@ it to each other. The row of a change also converts the arguments to a log comma
 command's result to the reply. `KvService` needs no handler for it.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any, Final, Protocol, assert_never
@@ -15,6 +15,7 @@ from msgspec import Struct, msgpack
 from kvstore._generated import admin, kv
 from kvstore._generated.admin import ADMIN_V1
 from kvstore.kvd._generated import command as commands
+from kvstore.kvd.access.policy import ALL_KEYS, Operation, Rights
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.interface import random_id
 from kvstore.kvd.mvcc.command_results import (
@@ -31,11 +32,7 @@ from kvstore.kvd.mvcc.command_results import (
     TxnDone,
 )
 from kvstore.kvd.service.limits import Limit, record_reached
-from kvstore.kvd.service.policy import ALL_KEYS, Operation
 from rpcgen_py import Procedure
-
-type Rights = Iterable[tuple[Operation, kv.kv_key_range | None]]
-"""Pairs of an operation and the key range that it applies to, or None if it has no keys."""
 
 
 class Arguments(Protocol):

@@ -18,10 +18,10 @@ from time import monotonic
 from typing import Any, Final, NamedTuple
 
 from kvstore._generated import admin, kv
+from kvstore.kvd.access.policy import caller_of
 from kvstore.kvd.engine.addresses import is_loopback
 from kvstore.kvd.mvcc.log_commands import KINDS, KeyKind
 from kvstore.kvd.service.forwarding import AUTHORIZED
-from kvstore.kvd.service.policy import caller_of
 from kvstore.kvd.service.procedures import PUT
 from kvstore.kvd.service.requests import Request
 from rpcgen_py import Identity

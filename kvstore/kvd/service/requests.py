@@ -15,13 +15,13 @@ from typing import Any, Final
 from kvstore._generated import kv
 from kvstore.item import quote_key
 from kvstore.kvd._generated import command as commands
+from kvstore.kvd.access.policy import CallContext, log_denial
 from kvstore.kvd.config import EngineConfig
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.histogram import BOUNDS, Histogram
 from kvstore.kvd.engine.interface import NodeView, StatusSource
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.log_commands import ANY_POLICY
-from kvstore.kvd.service.policy import CallContext, log_denial
 from kvstore.kvd.service.procedures import CODE_NAMES, WATCH, AnySpec
 from rpcgen_py import DeferredReply, Identity, Procedure
 
@@ -49,7 +49,7 @@ class Request(DeferredReply):
     `start_time` and `wait_deadline` come from `monotonic`. `age_ms` is the maximum age of the
     state that the reply was read from. `policy_revision` is the revision of the policy that allows
     the call, or `ANY_POLICY` if every policy does. If the call uses leases, and the policy
-    restricts the caller, `rule_set` and `lease_rights` are the caller's (see `lease_rights.py`).
+    restricts the caller, `rule_set` and `lease_rights` are the caller's (`access.lease_rights`).
     `caller_id` is set for a change in a session, and tells whose session it is.
     """
 

@@ -16,12 +16,12 @@ import kvstore
 from kvstore import errors
 from kvstore._generated import kv
 from kvstore.kvctl.main import PROGRAM
+from kvstore.kvd.access.policy import parse_policy
 from kvstore.kvd.engine.errors import deadline_error, no_quorum_error, no_space_error
 from kvstore.kvd.engine.results import MemberView
 from kvstore.kvd.mvcc import leases
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.service.limits import Limit, reached_counts
-from kvstore.kvd.service.policy import parse_policy
 from tests.kvstore.client.fake_cluster import Cluster, Node
 from tests.support.environment.network_namespaces import run_in_process
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.cluster_key import DEFAULT_USER
+from kvstore.kvd.access.policy import ALL_KEYS, AccountIdentity, Operation, log_denial
 from kvstore.kvd.api.etcd_compat.translation import (
     ApiError,
     GrpcCode,
@@ -26,7 +27,6 @@ from kvstore.kvd.engine.interface import complete
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.in_process_calls import HEADER, pass_result
-from kvstore.kvd.service.policy import ALL_KEYS, AccountIdentity, Operation, log_denial
 from rpcgen_py import DeferredReply, Identity
 
 if TYPE_CHECKING:

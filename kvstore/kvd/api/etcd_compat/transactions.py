@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, cast
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.access.policy import Operation
 from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 from kvstore.kvd.api.etcd_compat.translation import (
     ApiError,
@@ -32,7 +33,6 @@ from kvstore.kvd.mvcc.keyspace import bounds, positions_in
 from kvstore.kvd.mvcc.leases import leases_of_puts
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.in_process_calls import HEADER
-from kvstore.kvd.service.policy import Operation
 from kvstore.kvd.service.procedures import txn_rights
 from kvstore.kvd.service.requests import to_kv_error
 

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.access.policy import Operation, proven_name
 from kvstore.kvd.api.etcd_compat.callers import ApiRequestContext
 from kvstore.kvd.api.etcd_compat.event_packing import (
     first_revisions,
@@ -42,7 +43,6 @@ from kvstore.kvd.api.etcd_compat.translation import (
 )
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.service.event_feed import EventBatch, Subscription, revision_of
-from kvstore.kvd.service.policy import Operation, proven_name
 from kvstore.kvd.service.requests import reply_header
 
 PROGRESS_INTERVAL: Final = 60.0

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 import kvstore
 from kvstore import errors
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from rpcgen_py import Server, TlsOptions
 from tests.kvstore.cluster import Kvd, run_in_threads, tls_flags
 from tests.kvstore.contract.clients.adapters import PATIENCE

@@ -11,7 +11,7 @@ from msgspec import structs
 
 from kvstore._generated import admin, kv
 from kvstore.kvctl.base.data_files import is_export, json_lines
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl
 from tests.kvstore.kvctl.scripted_server import (
     commit,

@@ -22,7 +22,7 @@ async def _check_nothing(*_: Any) -> None:
     return
 
 
-@replaces("kvstore.kvd.service.lease_rights.lock_keys_of")
+@replaces("kvstore.kvd.access.lease_rights.lock_keys_of")
 def _forget_locks(*_: Any) -> None:
     return
 

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from kvstore._generated import kv
 from kvstore.client.admin import prove_cluster_key
 from kvstore.cluster_key import make_key
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from rpcgen_py.runtime.transport.client.connect import connect
 from tests.kvstore.changes import put_op, range_op, txn_op
 from tests.kvstore.cluster import KEY_FILE, Kvd

@@ -18,7 +18,7 @@ from kvstore._generated import admin, kv
 from kvstore.client.admin import prove_cluster_key
 from kvstore.cluster_key import make_key
 from kvstore.kvd._generated import raft
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from rpcgen_py import AuthSys, Server, TlsOptions, connect
 from rpcgen_py.errors import AuthError
 from tests.kvstore.cluster import (

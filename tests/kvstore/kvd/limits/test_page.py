@@ -8,12 +8,13 @@ import pytest
 from kvstore._generated import admin, kv
 from kvstore.client.base import validation
 from kvstore.kvctl.commands import import_, txn
+from kvstore.kvd.access import toml_text
 from kvstore.kvd.api.http import http2, messages, quotas, requests
 from kvstore.kvd.config import MAX_WATCHES, NodeConfig
 from kvstore.kvd.engine.cluster.replica.options import ReplicaOptions
 from kvstore.kvd.mvcc import command_results
 from kvstore.kvd.server import event_loop, http_listener, options_file, rpc_server
-from kvstore.kvd.service import forwarding, toml_text
+from kvstore.kvd.service import forwarding
 from kvstore.kvd.service.limits import Limit
 from kvstore.kvd.service.watch_quota import CALLER_SHARE
 from rpcgen_py.runtime.transport.server.limits import Limits

@@ -9,7 +9,7 @@ import kvstore
 from _sunrpc_stdlib.rate_limited_log import BURST
 from kvstore.client.admin import Admin
 from kvstore.errors import PermissionDeniedError
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiNode, encode
 

@@ -17,7 +17,7 @@ from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import InvalidRequestError, PermissionDeniedError
 from kvstore.kvctl.base.exit_codes import ExitCode
 from kvstore.kvctl.main import PROGRAM
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, started
 from tests.support.environment.network_namespaces import command, first_line
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.kvd.service.policy import is_own_uid
+from kvstore.kvd.access.policy import is_own_uid
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl, run
 from tests.support.plugins.machine import NOBODY
 
@@ -59,7 +59,7 @@ def test_node_that_may_not_read_its_uid_map_serves(tmp_path: Path) -> None:
 
 def test_nobody_is_no_operator_without_proc() -> None:
     program = (
-        "import os; from kvstore.kvd.service.policy import is_own_uid; "
+        "import os; from kvstore.kvd.access.policy import is_own_uid; "
         f"os.geteuid = lambda: {NOBODY}; "
         f"os.system('mount -t tmpfs none /proc'); print(is_own_uid({NOBODY}), is_own_uid(0))"
     )

@@ -9,12 +9,12 @@ import pytest
 
 from kvstore._generated import admin, kv
 from kvstore.cluster_key import admin_proof as compute_proof
+from kvstore.kvd.access.policy import parse_policy
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.mvcc.versioned_store import VersionedStore
 from kvstore.kvd.service.admin import AdminService
 from kvstore.kvd.service.fast_path import MAX_PENDING
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import parse_policy
 from rpcgen_py import AsyncServer, connect_async
 from tests.kvstore.changes import as_command, put
 from tests.kvstore.cluster import eventually

@@ -6,12 +6,12 @@ import pytest
 from prometheus_client import generate_latest
 
 from kvstore._generated import admin
+from kvstore.kvd.access.policy import parse_policy
 from kvstore.kvd.api.monitoring.prometheus import NodeMetrics
 from kvstore.kvd.mvcc.command_results import PutDone
 from kvstore.kvd.service import recent_changes
 from kvstore.kvd.service.forwarding import AUTHORIZED
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import parse_policy
 from kvstore.kvd.service.requests import AuthorizedIdentity
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor
 from rpcgen_py.runtime.programs.context import Identity, Peer, ProcessCredentials

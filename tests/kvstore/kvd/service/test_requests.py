@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from kvstore._generated import kv
+from kvstore.kvd.access.policy import parse_policy
 from kvstore.kvd.engine.histogram import BOUNDS
 from kvstore.kvd.service import status
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import parse_policy
 from kvstore.kvd.service.requests import RequestTracker
 from kvstore.kvd.service.status import RecentRequests, quantile
 from tests.kvstore.cluster import Cluster

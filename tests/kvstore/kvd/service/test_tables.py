@@ -15,6 +15,7 @@ from msgspec import structs
 import kvstore
 from kvstore._generated import admin, kv
 from kvstore.kvd._generated import command as commands
+from kvstore.kvd.access.policy import Operation
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.mvcc import log_commands
 from kvstore.kvd.mvcc.command_results import CommandResult, ErrorResult, items_of
@@ -23,7 +24,6 @@ from kvstore.kvd.mvcc.log_commands import CLIENT_KINDS, KINDS, KeyChange, KeyKin
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.service import procedures
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import Operation
 from kvstore.kvd.service.requests import reply_header, to_kv_error
 from tests.kvstore.changes import grant, put
 from tests.kvstore.kvd.access import requests as random_requests

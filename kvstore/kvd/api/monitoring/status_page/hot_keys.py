@@ -23,10 +23,10 @@ from kvstore.cluster_key import DEFAULT_USER
 from kvstore.hotcache.inspector import ROUND_SECONDS, HotKey, hottest
 from kvstore.hotcache.segments import open_inspector, unsupported_reason
 from kvstore.item import as_json
+from kvstore.kvd.access.policy import is_own_uid
 from kvstore.kvd.api.http.requests import HttpRequest
 from kvstore.kvd.service.json_fields import write_rate_fields
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import is_own_uid
 from rpcgen_py import Identity
 from rpcgen_py.lowlevel import is_this_host
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiNode, Response, encode
 
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 import pytest
 
 import kvstore
+from kvstore.kvd.access.accounts import hash_password
 from kvstore.kvd.server.event_loop import raise_connection_limit
-from kvstore.kvd.service.accounts import hash_password
 from tests.kvstore.cluster import Kvd, fetch, resident_memory
 from tests.kvstore.kvd.api.etcd_compat.against_etcd.stores import directory_in_memory
 from tests.kvstore.kvd.api.etcd_compat.attacks import ATTACKS, LARGE_KEY, SMALL_KEYS, Attacker

@@ -5,18 +5,18 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from kvstore.kvd.access.accounts import TOKEN_SECONDS, Authenticator
+from kvstore.kvd.access.policy import Policy, parse_policy
 from kvstore.kvd.api.etcd_compat.callers import ApiAccess
 from kvstore.kvd.api.etcd_compat.translation import ApiError, GrpcCode
-from kvstore.kvd.service.accounts import TOKEN_SECONDS, Authenticator
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import Policy, parse_policy
 from rpcgen_py.runtime.programs.context import Peer
 from tests.kvstore.cluster import fetch
+from tests.kvstore.kvd.access.accounts import ACCOUNTS, Clock
 from tests.kvstore.kvd.api.etcd_compat.fake_api import serving_api
 from tests.kvstore.kvd.api.etcd_compat.grpc_calls import start_call
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiNode
 from tests.kvstore.kvd.api.http.http2_client import connect_http2
-from tests.kvstore.kvd.service.accounts import ACCOUNTS, Clock
 from tests.kvstore.kvd.service.fake_node import FakeNode
 
 LOOPBACK, NETWORK = "127.0.0.1", "192.0.2.1"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.kvd.service.policy import Operation
+from kvstore.kvd.access.policy import Operation
 from tests.kvstore.cluster import ENVIRONMENT, Server, run, started, tls_flags, within
 from tests.kvstore.kvd.api.etcd_compat.json_calls import policy
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster, ApiNode, encode, post

@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from kvstore.kvd._generated import etcd_pb2 as pb
-from kvstore.kvd.service.policy import Operation
+from kvstore.kvd.access.policy import Operation
 from tests.kvstore.cluster import within
 from tests.kvstore.kvd.api.etcd_compat.grpc_calls import GRPC, PREFIX_SIZE, frame
 from tests.kvstore.kvd.api.etcd_compat.json_calls import error, log_in, policy

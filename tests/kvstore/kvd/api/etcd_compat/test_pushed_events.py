@@ -11,12 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.access.policy import parse_policy
 from kvstore.kvd.api.etcd_compat import event_packing, watches
 from kvstore.kvd.api.etcd_compat.translation import ApiError, fill_item
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.service import event_feed
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import parse_policy
 from kvstore.kvd.service.watches import Watches
 from rpcgen_py.runtime.programs.context import Identity, Peer
 from tests.kvstore import changes

@@ -21,6 +21,7 @@ import kvstore
 from kvstore._generated import kv
 from kvstore.hotcache.layout import cache_key_prefix
 from kvstore.hotcache.segments import open_reader
+from kvstore.kvd.access.policy import Operation, Policy, Rule
 from kvstore.kvd.api.monitoring.prometheus import NodeMetrics
 from kvstore.kvd.api.monitoring.routes import HttpPages
 from kvstore.kvd.api.monitoring.status_page import hot_keys, overview
@@ -32,7 +33,6 @@ from kvstore.kvd.mvcc.command_results import PutDone
 from kvstore.kvd.service import recent_changes, status
 from kvstore.kvd.service.health import ProcessHealth
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import Operation, Policy, Rule
 from rpcgen_py import TlsOptions
 from rpcgen_py.runtime.tls.session import TlsContexts
 from rpcgen_py.runtime.wire.address import parse_address

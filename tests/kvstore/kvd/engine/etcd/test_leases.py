@@ -10,11 +10,11 @@ import pytest
 from kvstore._generated import kv
 from kvstore.client.calls import leases as lease_calls
 from kvstore.kvd._generated import etcd_pb2 as pb
+from kvstore.kvd.access.lease_rights import LeaseRights
+from kvstore.kvd.access.policy import Operation, parse_policy
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.etcd.leases import LIST_BATCH, EtcdLeases
 from kvstore.kvd.service.in_process_calls import HEADER
-from kvstore.kvd.service.lease_rights import LeaseRights
-from kvstore.kvd.service.policy import Operation, parse_policy
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
 
 POLICY = '[[allow]]\noperations = ["read", "lease"]\nprefixes = ["own/"]\n'

@@ -4,17 +4,17 @@ import asyncio
 
 import pytest
 
-from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.service import accounts
-from kvstore.kvd.service.accounts import (
+from kvstore.kvd.access import accounts
+from kvstore.kvd.access.accounts import (
     TOKEN_SECONDS,
     Authenticator,
     TooManyLoginsError,
     hash_password,
 )
-from kvstore.kvd.service.policy import ALL_KEYS, Operation, parse_policy
+from kvstore.kvd.access.policy import ALL_KEYS, Operation, parse_policy
+from kvstore.kvd.mvcc.command_results import RequestError
 from rpcgen_py.runtime.programs.context import Peer
-from tests.kvstore.kvd.service.accounts import ACCOUNTS, Clock
+from tests.kvstore.kvd.access.accounts import ACCOUNTS, Clock
 
 KEY = bytes(32)
 PEER = Peer("tcp", "10.1.2.3", 5000)

@@ -6,13 +6,13 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore._generated import admin, kv
+from kvstore.kvd.access.policy import Policy
 from kvstore.kvd.service.admin import AdminService
 from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import Policy
 from rpcgen_py.runtime.programs.context import Identity, Peer, ProcessCredentials
 from rpcgen_py.runtime.protocol.server_call import Call, ServerConnection
-from tests.kvstore.kvd.service.accounts import ACCOUNTS
+from tests.kvstore.kvd.access.accounts import ACCOUNTS
 from tests.kvstore.kvd.service.fake_node import FakeNode, outage_of
 
 pytestmark = pytest.mark.core

@@ -39,13 +39,13 @@ from _sunrpc_stdlib.text_files import decode_text, mark_stray_bytes, read_limite
 from kvstore._generated import admin, kv
 from kvstore.cluster_key import DEFAULT_USER
 from kvstore.item import Base64, bytes_of, prefix_end, quote_key
+from kvstore.kvd.access.allowed_ranges import AllowedRanges
+from kvstore.kvd.access.subjects import normalize_subject
+from kvstore.kvd.access.toml_text import parse_toml
 from kvstore.kvd.config import HEALTH_KEY
 from kvstore.kvd.engine.addresses import is_loopback
 from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.mvcc.keyspace import Bounds, bounds
-from kvstore.kvd.service.allowed_ranges import AllowedRanges
-from kvstore.kvd.service.subjects import normalize_subject
-from kvstore.kvd.service.toml_text import parse_toml
 from kvstore.lock_keys import lock_names
 from rpcgen_py import Identity, Peer
 
@@ -61,6 +61,9 @@ class Operation(StrEnum):
     COMPACT = "compact"
     STATUS = "status"
 
+
+type Rights = Iterable[tuple[Operation, kv.kv_key_range | None]]
+"""Pairs of an operation and the key range that it applies to, or None if it has no keys."""
 
 ON_KEYS: Final = frozenset({Operation.READ, Operation.WRITE})
 ALL_KEYS: Final = kv.kv_key_range(kind=kv.KV_PREFIX, key=b"", end=b"")

@@ -25,23 +25,23 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from _sunrpc_stdlib.socket_owners import NO_OWNER, listener_owner
 from kvstore._generated import kv
 from kvstore.cluster_key import DEFAULT_USER, KVD_ENV
-from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.service.accounts import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH
-from kvstore.kvd.service.policy import (
+from kvstore.kvd.access.accounts import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH
+from kvstore.kvd.access.policy import (
     HEALTH_CHECK,
     MAX_CACHED,
     Operation,
+    Rights,
     is_own_uid,
     log_denial,
     look_up_id,
     overflow_id,
 )
+from kvstore.kvd.mvcc.command_results import RequestError
 from rpcgen_py import Identity
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from kvstore.kvd.service.procedures import Rights
     from rpcgen_py import Peer
 
 log = logging.getLogger(__name__)

@@ -15,14 +15,7 @@ from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.item import prefix_end
-from kvstore.kvd.config import HEALTH_KEY
-from kvstore.kvd.mvcc import command_results
-from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.mvcc.keyspace import CLUSTER, bounds, covers
-from kvstore.kvd.mvcc.log_commands import ANY_POLICY
-from kvstore.kvd.service.forwarding import LeaderForwarder
-from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.policy import (
+from kvstore.kvd.access.policy import (
     ALL_KEYS,
     MAX_CACHED,
     PROVED,
@@ -36,6 +29,13 @@ from kvstore.kvd.service.policy import (
     parse_policy,
     read_policy,
 )
+from kvstore.kvd.config import HEALTH_KEY
+from kvstore.kvd.mvcc import command_results
+from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.mvcc.keyspace import CLUSTER, bounds, covers
+from kvstore.kvd.mvcc.log_commands import ANY_POLICY
+from kvstore.kvd.service.forwarding import LeaderForwarder
+from kvstore.kvd.service.kv_service import KvService
 from kvstore.lock_keys import lock_key, lock_key_prefix
 from rpcgen_py import connect_async
 from rpcgen_py.runtime._generated.rpc_msg import auth_flavor

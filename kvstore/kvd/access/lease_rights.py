@@ -15,17 +15,8 @@ the rights, it always fits into the header of a call.
 from functools import lru_cache
 
 from kvstore.kvd._generated import command as commands
-from kvstore.kvd.service import procedures
-from kvstore.kvd.service.policy import MAX_CACHED, Operation, Policy, Rule
-from kvstore.kvd.service.requests import Request
+from kvstore.kvd.access.policy import MAX_CACHED, Operation, Policy, Rule
 from kvstore.lock_keys import lock_keys_of
-
-
-def operation_on_lease_keys(request: Request) -> Operation | None:
-    """Return what a call that uses leases must be allowed to do with their keys, if anything."""
-    if request.spec is procedures.LEASE_TTL:
-        return Operation.READ if request.arg.keys else None
-    return None if request.spec is procedures.LEASE_GRANT else Operation.WRITE
 
 
 class LeaseRights:

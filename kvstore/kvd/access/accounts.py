@@ -21,7 +21,7 @@ from weakref import WeakValueDictionary
 from msgspec import Struct
 
 from _sunrpc_stdlib.pickling import PicklableError
-from kvstore.kvd.service.policy import AccountIdentity, host_group
+from kvstore.kvd.access.policy import AccountIdentity, host_group
 from rpcgen_py import Peer
 
 TOKEN_SECONDS: Final = 3600

@@ -8,16 +8,15 @@ the new one.
 import asyncio
 from collections.abc import Mapping
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
-from kvstore._generated import kv
+from kvstore._generated import admin, kv
 from kvstore.cluster_key import DEFAULT_USER, KVD_ENV
+from kvstore.kvd.access.accounts import Authenticator, TooManyLoginsError
+from kvstore.kvd.access.policy import AccountIdentity, log_denial
 from kvstore.kvd.engine.addresses import is_loopback
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.service.accounts import Authenticator, TooManyLoginsError
-from kvstore.kvd.service.policy import AccountIdentity, log_denial
-from kvstore.kvd.service.requests import Request
 from rpcgen_py import Peer
 from rpcgen_py.lowlevel import Call, ServerConnection
 
@@ -43,9 +42,9 @@ class ConnectionLogins:
                 # Later, because the node is applying an entry, and closing cancels calls.
                 asyncio.get_running_loop().call_soon(connection.drop)
 
-    async def log_in(self, request: Request) -> AccountIdentity:
+    async def log_in(self, call: Call, login: admin.admin_login_args) -> AccountIdentity:
         """Execute ADMIN_LOGIN, and return the caller's new identity. Raises `RequestError`."""
-        call, name = cast("Call", request.context), request.arg.name
+        name = login.name
         # A container's callers all seem to come from the network, even those on its own host.
         if name != DEFAULT_USER and not _is_private(call.peer):
             log_denial(call.identity, "log in without TLS")
@@ -63,7 +62,7 @@ class ConnectionLogins:
             raise RequestError(kv.KV_DENIED, text)
         try:
             token = await self._authenticator.authenticate(
-                name, request.arg.password, call.peer.host, self._accounts
+                name, login.password, call.peer.host, self._accounts
             )
         except TooManyLoginsError as error:
             raise NodeError(kv.KV_BUSY, str(error), retry_after_ms=1000) from None

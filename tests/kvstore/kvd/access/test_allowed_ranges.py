@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.kvd.service.allowed_ranges import AllowedRanges
+from kvstore.kvd.access.allowed_ranges import AllowedRanges
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"b\xff", b"c", b"\xff"]
 spans = st.tuples(st.sampled_from([b"", *KEYS]), st.sampled_from([None, *KEYS]))

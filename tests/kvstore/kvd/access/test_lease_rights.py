@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvstore._generated import kv
+from kvstore.kvd.access.lease_rights import LeaseRights
+from kvstore.kvd.access.policy import Operation, parse_policy
 from kvstore.kvd.mvcc.command_results import ErrorResult, LeaseGranted
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.service.forwarding import policy_extension
 from kvstore.kvd.service.kv_service import KvService
-from kvstore.kvd.service.lease_rights import LeaseRights
-from kvstore.kvd.service.policy import Operation, parse_policy
 from kvstore.lock_keys import lock_key
 from rpcgen_py import AuthSys
 from rpcgen_py.runtime.transport.client.connect import connect

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.kvd.access.policy import Operation, PolicyError, parse_policy, read_policy
+from kvstore.kvd.access.subjects import normalize_subject
 from kvstore.kvd.mvcc.command_results import RequestError
-from kvstore.kvd.service.policy import Operation, PolicyError, parse_policy, read_policy
-from kvstore.kvd.service.subjects import normalize_subject
 from rpcgen_py import Identity, Peer
 from rpcgen_py.runtime.tls.session import subject_of
 

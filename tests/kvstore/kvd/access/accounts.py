@@ -1,6 +1,6 @@
 """Accounts with passwords, and a clock for the expiry of their tokens."""
 
-from kvstore.kvd.service.accounts import hash_password
+from kvstore.kvd.access.accounts import hash_password
 
 ACCOUNTS = {"app": hash_password("secret"), "a.b-c_d": hash_password("sécret")}
 
