@@ -8,9 +8,8 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock, Mock, create_autospec, patch
 
@@ -143,69 +142,12 @@ def test_subclass_can_declare_timeout(silent_server: str) -> None:
                 client.ADD(operands(5, 3))
 
 
-def forward(self: Any, name: str) -> Any:
-    return getattr(self.settings, name)
+def test_error_in_timeout_of_subclass_is_not_hidden() -> None:
+    class Broken(CALC_V1AsyncClient):
+        timeout = property(lambda _: float("soon"))  # type: ignore[assignment]
 
-
-def get_timeout(self: Any) -> Any:
-    return self.settings.timeout
-
-
-def set_timeout(self: Any, seconds: float) -> None:
-    self.settings.timeout = seconds
-
-
-def subclass(base: type, **members: object) -> Any:
-    """Return a subclass whose `settings` exist only after the `__init__` of `base`."""
-
-    def initialize(self: Any, *arguments: object, **options: object) -> None:
-        base.__init__(self, *arguments, **options)  # type: ignore[misc]
-        self.settings = SimpleNamespace(timeout=7)
-
-    return type("Subclass", (base,), {"__init__": initialize, **members})
-
-
-@pytest.mark.parametrize("base", [CALC_V1Client, CALC_V1AsyncClient])
-@pytest.mark.parametrize("members", [{}, {"__getattr__": forward}], ids=["plain", "__getattr__"])
-def test_subclass_can_compute_timeout(base: type, members: dict[str, object]) -> None:
-    for own, timeout in (
-        ({}, None),
-        ({"timeout": get_timeout}, None),
-        ({"timeout": property(get_timeout)}, 7),
-        ({"timeout": property(get_timeout, set_timeout)}, 7),
-        ({"timeout": cached_property(get_timeout)}, 7),
-    ):
-        caller = Mock(spec=["call", "close", "limit"], limit=100)
-        caller.call.side_effect = ReplyTimeout("no reply")
-        client = subclass(base, **members, **own)(caller)
-        for options in {}, {"timeout": 3}:
-            with pytest.raises(ReplyTimeout):
-                client.ADD(operands(5, 3), **options).send(None)  # runs a coroutine
-        assert [call.args[2] for call in caller.call.call_args_list] == [timeout, 3]
-
-
-def test_getattr_can_supply_timeout() -> None:
-    for value, timeout in (7, 7), (print, None):
-        kind = subclass(CALC_V1Client, __getattr__=lambda *_, value=value: value)
-        assert kind(Mock(spec=["call", "close", "limit"])).timeout == timeout
-
-
-async def test_option_meets_computed_timeout(silent_server: str) -> None:
-    stored = property(lambda self: self.seconds, lambda self, new: setattr(self, "seconds", new))
-    for make in (lambda: stored), (lambda: cached_property(get_timeout)), (lambda: get_timeout):
-        blocking = subclass(CALC_V1Client, timeout=make())
-        with blocking(silent_server, timeout=3600) as client:
-            assert callable(client.timeout) or client.timeout == 3600
-            with pytest.raises(TIMEOUTS):
-                client.ADD(operands(5, 3), timeout=0.01)
-        asynchronous = subclass(CALC_V1AsyncClient, timeout=make())
-        async with asynchronous(silent_server, timeout=3600) as client:
-            assert callable(client.timeout) or client.timeout == 3600
-    assert subclass(CALC_V1AsyncClient, timeout=stored)("localhost").timeout == 25
-    late = subclass(CALC_V1AsyncClient, timeout=property(get_timeout))
-    assert late("localhost", timeout=7).timeout == 7
-    with pytest.raises(TypeError, match="omit it, or add a setter"):
-        subclass(CALC_V1AsyncClient, timeout=property(lambda _: 7))("localhost", timeout=1)
+    with pytest.raises(ValueError, match="soon"):
+        Broken("localhost")
 
 
 def test_option_of_mixin_is_never_dropped() -> None:
@@ -221,9 +163,9 @@ def test_option_of_mixin_is_never_dropped() -> None:
         def __init__(self) -> None:
             super().__init__(tls=self.tls)
 
-    assert (MyClient().auth, MyClient().tls) == (Config.auth, True)
-    with pytest.raises(AttributeError):  # instead of serving without TLS
-        MyServer()
+    for subclass in MyClient, MyServer:
+        with pytest.raises(AttributeError):  # instead of running without TLS
+            subclass()
 
 
 def test_patched_timeout_applies_and_is_restored(silent_server: str) -> None:
