@@ -23,7 +23,6 @@ def kvctl() -> int:
         from kvstore.kvctl.main import COMMANDS, PROGRAM
 
         if is_cluster_start(sys.argv[1:], COMMANDS):
-            _hide_passwords()  # before the fork
             return run_for_eval(PROGRAM.run)
         return PROGRAM.run()
     except ModuleNotFoundError as error:

@@ -1,8 +1,7 @@
 """The output that makes `eval "$(kvctl cluster start)"` fail if the start fails.
 
 `eval` ignores our exit code, and succeeds if we print nothing. The script would then go on with
-another cluster. So a start that fails prints `false`. A child process does that, because kvctl may
-also crash or be killed.
+another cluster, so a start that fails prints `false`.
 """
 
 from __future__ import annotations
@@ -36,21 +35,8 @@ def is_cluster_start(words: Sequence[str], commands: Mapping[str, Subcommand]) -
 
 def run_for_eval(run: Callable[[], int]) -> int:
     """Return the exit code of `run`. Unless it is 0, print `false`, but not to a terminal."""
-    if sys.platform == "win32" or sys.__stdout__ is None or os.isatty(_STDOUT):
+    if sys.__stdout__ is None or os.isatty(_STDOUT):
         return run()
-    reader, writer = os.pipe()
-    try:
-        child = os.fork()
-    except OSError:
-        os.write(_STDOUT, b"false\n")
-        raise
-    if not child:
-        with suppress(BaseException):
-            os.setsid()  # signals for kvctl's process group must not end the child
-            os.close(writer)
-            if not os.read(reader, 1):
-                os.write(_STDOUT, b"false\n")
-        os._exit(0)
     code: object = 1
     try:
         code = exit_code = run()
@@ -58,10 +44,7 @@ def run_for_eval(run: Callable[[], int]) -> int:
         code = error.code
         raise
     finally:
-        if not code:
-            os.write(writer, b"1")
-        os.close(writer)
-        os.close(reader)
-        with suppress(ChildProcessError):  # our parent has left SIGCHLD ignored
-            os.waitpid(child, 0)
+        if code:
+            with suppress(OSError):  # a closed pipe must not change the exit code
+                os.write(_STDOUT, b"false\n")
     return exit_code

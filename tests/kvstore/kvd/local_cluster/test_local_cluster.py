@@ -21,7 +21,7 @@ import pytest
 from ipc_suite.base.named_object import DIRECTORY
 from kvstore.cluster_key import make_key
 from kvstore.kvctl.base.exit_codes import ExitCode, SignalInterrupt
-from kvstore.kvctl.failed_start import is_cluster_start
+from kvstore.kvctl.failed_start import is_cluster_start, run_for_eval
 from kvstore.kvctl.main import COMMANDS, PROGRAM
 from kvstore.kvd.local_cluster import cluster as local_cluster
 from kvstore.kvd.local_cluster.directory import ClusterDirectory, LocalNode, create_certificates
@@ -361,13 +361,19 @@ def test_help_of_start_does_not_fail_eval() -> None:
     assert not kvctl("cluster", "start", "--help").stdout.endswith(b"false\n")
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_start_that_waits_and_is_killed_fails_eval(directory: Path, number: int) -> None:
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_interrupted_start_fails_eval(directory: Path, number: int) -> None:
     words = (command("kvctl"), "cluster", "start", f"--dir={directory}")
     with ClusterDirectory(directory).locked(print), started(*words) as process:
         assert "waiting for another kvctl" in first_line(process.stderr)
         process.send_signal(number)
         assert process.stdout.read() == "false\n"
+
+
+def test_crashed_start_fails_eval(capfd: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(ValueError, match="a bug"):
+        run_for_eval(lambda: int("a bug"))
+    assert capfd.readouterr().out == "false\n"
 
 
 def test_wait_for_other_kvctl_obeys_timeout(directory: Path) -> None:
