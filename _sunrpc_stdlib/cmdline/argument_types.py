@@ -104,14 +104,14 @@ def path(text: str) -> Path:
 def output_path(text: str) -> Path:
     """Return a path that the command may create. Reject "" and a leading tilde.
 
-    Shells do not expand the tilde in `--dir=~/kv`. Nor do we, because there may be data in ./~/kv.
+    Shells do not expand the tilde in `--dir=~/db`. Nor do we, because there may be data in ./~/db.
     """
     if text.startswith("~"):
         raise ArgumentTypeError(
             f"{text!r} begins with a ~ that no shell has expanded; write $HOME in a shell, the "
             f"full path elsewhere, or ./{text} if you mean that"
         )
-    # `Path` drops the ./ of ./~/kv, so we would print commands that we reject.
+    # `Path` drops the ./ of ./~/db, so we would print commands that we reject.
     return path(text).absolute() if text.startswith("./~") else path(text)
 
 

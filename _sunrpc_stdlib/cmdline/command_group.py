@@ -1,7 +1,7 @@
 """A command with subcommands. To start fast, it imports only the subcommand that the user runs.
 
-The module of a subcommand such as `move-leader` has a function `configure_move_leader(parser)`,
-which adds the arguments, and a function `run_move_leader(options)`, which returns the exit code, or
+The module of a subcommand such as `add-user` has a function `configure_add_user(parser)`,
+which adds the arguments, and a function `run_add_user(options)`, which returns the exit code, or
 None for 0. To run another function, the first one calls `parser.set_defaults(run=...)`.
 """
 
@@ -21,7 +21,7 @@ from _sunrpc_stdlib.requirements import system_name
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Container, Mapping, Sequence
 
     from _sunrpc_stdlib.cmdline.argument_parser import OneLineErrorParser
 
@@ -62,7 +62,7 @@ class CommandGroup(NamedTuple):
     """A command with the text of its help, and its subcommands, whose modules are in `package`.
 
     A subclass can override `parser` and `format_help` to add options, and `run_command` to report
-    its own errors.
+    its own errors. `OneLineErrorParser` describes `main_module` and `text_metavars`.
     """
 
     name: str
@@ -70,6 +70,8 @@ class CommandGroup(NamedTuple):
     package: str
     commands: Mapping[str, Subcommand]
     examples: Sequence[str]
+    main_module: str = ""
+    text_metavars: Container[str] = ()
 
     def run(self, arguments: Sequence[str] | None = None) -> int:
         """Run one subcommand and return its exit code. `arguments` default to `sys.argv`."""
@@ -119,7 +121,13 @@ class CommandGroup(NamedTuple):
 
         from _sunrpc_stdlib.cmdline.argument_parser import OneLineErrorParser
 
-        parser = OneLineErrorParser(prog=self.name, version=True, description=self.description)
+        parser = OneLineErrorParser(
+            prog=self.name,
+            version=True,
+            description=self.description,
+            main_module=self.main_module,
+            text_metavars=self.text_metavars,
+        )
         parser.examples = self.examples
         parser.advice = f"use {', '.join(self.commands)}"
         for command in self.add_subcommands(parser, words):
@@ -164,7 +172,8 @@ class CommandGroup(NamedTuple):
 
         hint = f"Run '{self.name} COMMAND --help' for the arguments and options of a command."
         lines = ["", hint, "", "examples:", *(f"  {example}" for example in self.examples)]
-        return self.format_commands() + as_module_command("\n".join(lines) + "\n")
+        text = "\n".join(lines) + "\n"
+        return self.format_commands() + as_module_command(text, self.name, self.main_module)
 
     def format_commands(self, usage: str = "COMMAND [ARGUMENT...]") -> str:
         """Return the beginning of the help: the usage, the description, and the subcommands."""
@@ -175,7 +184,7 @@ class CommandGroup(NamedTuple):
         for heading, commands in groupby(self.commands.items(), lambda item: item[1].heading):
             lines += ["", f"{heading}:"] if heading else [""]
             lines += [f"  {name:{width}}  {command.summary_here}" for name, command in commands]
-        return as_module_command("\n".join(lines) + "\n")
+        return as_module_command("\n".join(lines) + "\n", self.name, self.main_module)
 
 
 def report_output_error(program: str, error: OSError, code: int = EXIT_USAGE) -> int:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 def progress(label: str) -> Iterator[Callable[[str], None]]:
     """Yield a function that shows a status text after `label`, overwriting the previous one.
 
-    `label` begins with the command's name: "kvctl: saving".
+    `label` begins with the command's name: "backup: saving".
     """
     is_terminal = sys.stderr is not None and sys.stderr.isatty()
     last_text = ""

@@ -107,7 +107,14 @@ class _Kvctl(CommandGroup):
 
     def _general_parser(self, **settings: str) -> CommandParser:
         """Return a parser with the general options, but no commands."""
-        parser = CommandParser(prog=self.name, version=True, epilog=EPILOG, **settings)
+        parser = CommandParser(
+            prog=self.name,
+            version=True,
+            epilog=EPILOG,
+            main_module=self.main_module,
+            text_metavars=self.text_metavars,
+            **settings,
+        )
         parser.examples = self.examples
         parser.exit_codes = EXIT_CODES
         add_general_options(parser, top_level=True)
@@ -162,6 +169,8 @@ PROGRAM: Final = _Kvctl(
         "kvctl --server=host1:9001,host2:9001 get --prefix config/",
         "kvctl put -- -key -value",
     ),
+    main_module="kvstore",
+    text_metavars={"KEY", "NAME", "PREFIX"},
 )
 
 
