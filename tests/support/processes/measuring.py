@@ -1,0 +1,39 @@
+"""What coverage.py needs to measure processes that fork or get killed, for `make coverage`."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Any
+
+IS_MEASURED = "COVERAGE_PROCESS_CONFIG" in os.environ
+
+_SAVE_AND_DIE = signal.SIGRTMAX - 1
+
+
+def flush_before_forks() -> None:
+    """Keep each child from saving its parent's data again, which takes longer than most run."""
+    if IS_MEASURED:
+        os.register_at_fork(before=sys.modules["coverage"].Coverage.current().get_data)
+
+
+def accept_request_to_save() -> None:
+    """Let `request_to_save` end this process as SIGKILL would, but with its data saved."""
+
+    def save_and_die(*_: object) -> None:
+        try:
+            sys.modules["coverage"].Coverage.current().save()
+        finally:
+            signal.raise_signal(signal.SIGKILL)
+
+    if IS_MEASURED:
+        signal.signal(_SAVE_AND_DIE, save_and_die)
+
+
+def request_to_save(process: subprocess.Popen[Any]) -> None:
+    """Give a process that is about to be killed a moment to save. A frozen one can't use it."""
+    if IS_MEASURED:
+        process.send_signal(_SAVE_AND_DIE)
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(2)
