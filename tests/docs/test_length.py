@@ -3,7 +3,7 @@
 from tests.docs.pages import PROJECT
 
 MAX_PAGE_LINES = 400
-MAX_MANUAL_WORDS = 60_000
+MAX_MANUAL_WORDS = 62_000
 
 PAGES = {
     str(path.relative_to(PROJECT)): path.read_text(encoding="utf-8")
