@@ -73,8 +73,11 @@ class CommandGroup(NamedTuple):
     main_module: str = ""
     text_metavars: Container[str] = ()
 
-    def run(self, arguments: Sequence[str] | None = None) -> int:
-        """Run one subcommand and return its exit code. `arguments` default to `sys.argv`."""
+    def run(self, arguments: Sequence[str] | None = None, **defaults: object) -> int:
+        """Run one subcommand and return its exit code. `arguments` default to `sys.argv`.
+
+        `defaults` are added to the subcommand's options, as by `ArgumentParser.set_defaults`.
+        """
         words = sys.argv[1:] if arguments is None else list(arguments)
         replace_closed_streams()
         _accept_all_characters()
@@ -84,7 +87,9 @@ class CommandGroup(NamedTuple):
                 if words in ([], ["help"], ["-h"], ["--help"]):
                     print(self.format_help(), end="")
                     return 0
-                options = self.parser(words).parse_args(words)
+                parser = self.parser(words)
+                parser.set_defaults(**defaults)
+                options = parser.parse_args(words)
                 program, error_code = options.parser.program_name, options.parser.wrong_usage
                 code = self.run_command(options)
             finally:  # the parser raises SystemExit after it prints a help

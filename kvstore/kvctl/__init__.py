@@ -14,15 +14,26 @@ if TYPE_CHECKING:
 DEFAULT_SERVER = "localhost:9001"
 """The node that commands call without `--server` or `KVCTL_SERVER`."""
 
-sent_calls: dict[str, tuple[socket, bytes, float, bytearray]] = {}
-"""The calls that `quick_call` has sent to the first node and left to the client, by procedure name.
-
-Each has the socket, the record, the time when it was sent, and what has arrived of its reply.
-"""
-
 _CONTROLS = {*range(0x20), *range(0x7F, 0xA0)} - set(b"\t\n")
 _ESCAPES = {code: f"\\x{code:02x}" if code < 0x20 else f"\\u{code:04x}" for code in _CONTROLS}
 """JSON leaves DEL and the C1 controls unescaped, so they get a form that keeps it valid."""
+
+
+class SentCall:
+    """A call that the shortcut has sent to the first node, and left for the client to finish.
+
+    It is not a `NamedTuple`, because `typing` is slow to import.
+    """
+
+    def __init__(self, sock: socket, record: bytes, sent_at: float) -> None:
+        self.sock = sock
+        self.record = record
+        self.sent_at = sent_at
+        self.received = bytearray()  # what has arrived of the reply
+
+
+type SentCalls = dict[str, SentCall]
+"""Sent calls by procedure name. They all use the same socket."""
 
 
 def escape(data: bytes) -> bytes:

@@ -15,16 +15,16 @@ def kvctl() -> int:
     try:
         from kvstore.kvctl.quick_call import quick_call
 
-        code = quick_call(sys.argv[1:])
-        if code is not None:
-            return code
+        result = quick_call(sys.argv[1:])
+        if isinstance(result, int):
+            return result
         _import_msgspec()
         from kvstore.kvctl.failed_start import is_cluster_start, run_for_eval
         from kvstore.kvctl.main import COMMANDS, PROGRAM
 
         if is_cluster_start(sys.argv[1:], COMMANDS):
             return run_for_eval(PROGRAM.run)
-        return PROGRAM.run()
+        return PROGRAM.run(sent_calls=result)
     except ModuleNotFoundError as error:
         from _sunrpc_stdlib.requirements import report_missing_package
 

@@ -10,7 +10,6 @@ from typing import Final
 from _sunrpc_stdlib.cmdline import CommandGroup, Subcommand, discard_stdout
 from _sunrpc_stdlib.cmdline.variables import VariableError
 from kvstore.errors import KvError
-from kvstore.kvctl import sent_calls
 from kvstore.kvctl.base import output
 from kvstore.kvctl.base.arguments import CommandParser, add_general_options, apply_defaults
 from kvstore.kvctl.base.exit_codes import ExitCode, SignalInterrupt, describe_error, exit_code_for
@@ -95,7 +94,7 @@ class _Kvctl(CommandGroup):
         """Return a parser that accepts the general options before and after the command."""
         parser = self._general_parser(description=self.description)
         parser.format_help = self.format_help  # type: ignore[method-assign]
-        parser.set_defaults(is_write=False, uses_command_exit_code=False)
+        parser.set_defaults(is_write=False, uses_command_exit_code=False, sent_calls={})
         for command in self.add_subcommands(parser, words):
             _repeat_general_options(command)
         return parser
@@ -135,7 +134,8 @@ class _Kvctl(CommandGroup):
         except KvError as error:
             _flush_after_failure()
             # The client may not have got as far as the write that `quick_call` has sent.
-            error.may_have_executed |= bool(sent_calls.keys() - {"KV_GET", "KV_SESSION_OPEN"})
+            sent_writes = options.sent_calls.keys() - {"KV_GET", "KV_SESSION_OPEN"}
+            error.may_have_executed |= bool(sent_writes)
             # A lock's own writes expire with its lease, so their outcome does not matter.
             is_unknown = error.may_have_executed and not options.uses_command_exit_code
             code = exit_code_for(error)

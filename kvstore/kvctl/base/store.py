@@ -18,7 +18,6 @@ from kvstore.client.calls.call_runner import OPEN_SESSION
 from kvstore.client.calls.outages import NO_RETRY, retry_after_outages
 from kvstore.client.drivers.sync_driver import FlowDriver
 from kvstore.errors import DeadlineExceededError
-from kvstore.kvctl import sent_calls
 from kvstore.kvctl.base.arguments import DEFAULT_TIMEOUT
 from rpcgen_py import Connection, connect
 
@@ -28,36 +27,47 @@ if TYPE_CHECKING:
     from kvstore._generated.kv import kv_key_range, kv_reply_header, kv_request_header
     from kvstore.client.base.flow import Freshness, Send, StoreCall
     from kvstore.client.results import Event
+    from kvstore.kvctl import SentCalls
     from rpcgen_py.lowlevel import StreamConnection
 
 
 class _ResumingDriver(FlowDriver):
-    """A driver that does not send the calls in `sent_calls` again, but waits for their replies."""
+    """A driver that does not send the calls in `sent_calls` again, but waits for their replies.
+
+    It removes each call that it resumes, so its caller can see which ones it never got to.
+    """
+
+    def __init__(self, *arguments: Any, sent_calls: SentCalls) -> None:
+        self._sent_calls = sent_calls
+        super().__init__(*arguments)
 
     def _pop_idle(self, address: str) -> Connection | None:
         connection = super()._pop_idle(address)
-        if connection is None and sent_calls and not self._closed:
-            sock, *_ = next(iter(sent_calls.values()))
+        if connection is None and self._sent_calls and not self._closed:
+            sock = next(iter(self._sent_calls.values())).sock
             options = self._settings.for_node(address, DEFAULT_TIMEOUT)
             options["sock"] = socket.socket(fileno=sock.detach())
             connection = connect(self.runner.nodes.connect_address(address), **options)
         return connection
 
     def _call(self, connection: Connection, step: Send, deadline: float) -> Any:
-        if step.procedure.name not in sent_calls:
+        if step.procedure.name not in self._sent_calls:
             return super()._call(connection, step, deadline)
-        _, record, sent_at, received = sent_calls.pop(step.procedure.name)
+        call = self._sent_calls.pop(step.procedure.name)
         stream = cast("StreamConnection", connection)
-        return stream.resume_call(step.procedure, record, sent_at, bytes(received), deadline)
+        received = bytes(call.received)
+        return stream.resume_call(step.procedure, call.record, call.sent_at, received, deadline)
 
 
 class LowLevelStore(Store):
     """A store that also makes calls for which the library has no method."""
 
-    def __init__(self, *arguments: Any) -> None:
+    def __init__(self, *arguments: Any, sent_calls: SentCalls) -> None:
         super().__init__(*arguments)
         members = self._driver.members
-        self._driver = _ResumingDriver(members.configured, self._settings, members)
+        self._driver = _ResumingDriver(
+            members.configured, self._settings, members, sent_calls=sent_calls
+        )
 
     @property
     def cluster_id(self) -> int:

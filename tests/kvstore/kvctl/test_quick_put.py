@@ -7,13 +7,14 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from subprocess import CompletedProcess
 
 import pytest
 
 from kvstore._generated import kv
 from kvstore.client.connect import connect
-from kvstore.kvctl import sent_calls
+from kvstore.kvctl import SentCalls
 from kvstore.kvctl.main import PROGRAM
 from kvstore.kvctl.quick_call import quick_call
 from tests.kvstore.client.fake_cluster import Cluster
@@ -26,23 +27,21 @@ OK = "OK (replicated to 3 nodes)\n"
 DELETED = {"commit": commit(1), "seen_revision": 6, "deleted": kv.kv_deleted(1, ())}
 
 
-@pytest.fixture(autouse=True)
-def forget_sent_calls() -> Iterator[None]:
-    yield
-    sent_calls.clear()
-
-
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     with Cluster() as cluster:
         yield cluster
 
 
-def run_client(servers: str, line: str, *, is_quick: bool = True) -> CompletedProcess[str]:
-    """Run the client, after a shortcut that has failed if `is_quick`."""
-    words = [f"--server={servers}", *line.split()]
-    assert not is_quick or quick_call(words) is None
-    return run_in_process(PROGRAM.run, *words)
+def run_failing_shortcut(servers: str, line: str) -> SentCalls:
+    sent_calls = quick_call([f"--server={servers}", *line.split()])
+    assert isinstance(sent_calls, dict)
+    return sent_calls
+
+
+def run_client(servers: str, line: str, sent_calls: SentCalls) -> CompletedProcess[str]:
+    run = partial(PROGRAM.run, sent_calls=sent_calls)
+    return run_in_process(run, f"--server={servers}", *line.split())
 
 
 def count_writes(cluster: Cluster) -> int:
@@ -73,7 +72,9 @@ def test_errors_are_those_of_client(
             with connect(cluster.servers, timeout=60) as store:
                 store.put("k", "old")
             cluster.nodes[0].faults.extend(faults.split())
-            result = run_client(cluster.nodes[0].address, line, is_quick=is_quick)
+            server = cluster.nodes[0].address
+            sent_calls = run_failing_shortcut(server, line) if is_quick else {}
+            result = run_client(server, line, sent_calls)
             key_version = 1 - writes if line == "del k" else 1 + writes
             assert (result.returncode, count_writes(cluster)) == (code, key_version)
         assert text in result.stderr
@@ -99,15 +100,15 @@ def test_slow_write_is_not_sent_again(
     has_handed_over = False
     with serving({procedure: reply_after_handover}) as (server, scripted):
         try:
-            assert quick_call([f"--server={server}", *line.split()]) is None
+            sent_calls = run_failing_shortcut(server, line)
         finally:
             has_handed_over = True
-        result = run_client(server, line, is_quick=False)
+        result = run_client(server, line, sent_calls)
     assert (result.returncode, result.stdout, len(scripted.calls[procedure])) == (0, output, 1)
 
 
 def test_delete_of_missing_pattern_gives_hint(cluster: Cluster) -> None:
-    result = run_client(cluster.servers, "del k*")
+    result = run_client(cluster.servers, "del k*", run_failing_shortcut(cluster.servers, "del k*"))
     assert (result.returncode, result.stdout) == (0, "0\n")
     assert "* is not a wildcard" in result.stderr
 
@@ -143,9 +144,9 @@ def test_silent_node_gets_keepalive_call(cluster: Cluster) -> None:
         return calls
 
     with socket.create_server((host, int(port))) as listener, ThreadPoolExecutor() as pool:
-        assert quick_call([f"--server={node.address}", "put", "k", "v"]) is None
-        _, record, *_ = sent_calls["KV_SESSION_OPEN"]
+        sent_calls = run_failing_shortcut(node.address, "put k v")
+        record = sent_calls["KV_SESSION_OPEN"].record
         calls = pool.submit(read_calls_and_recover, listener, len(record) + 28)
-        result = run_in_process(PROGRAM.run, f"--server={node.address}", "put", "k", "v")
+        result = run_client(node.address, "put k v", sent_calls)
         assert calls.result().removeprefix(record)[24:] == bytes(4)  # procedure 0
     assert (result.stdout, count_writes(cluster)) == (OK, 1)

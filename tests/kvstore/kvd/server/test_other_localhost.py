@@ -101,7 +101,7 @@ def test_quick_get_avoids_stranger(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("_socket.getaddrinfo", prefer_ipv6)
     (port,) = free_ports(1)
     with socket.create_server(("::1", port), family=socket.AF_INET6) as stranger:
-        assert quick_call([f"--server=localhost:{port}", "get", "k"]) is None
+        assert quick_call([f"--server=localhost:{port}", "get", "k"]) == {}
         assert not select.select([stranger], [], [], 0)[0]
 
 
