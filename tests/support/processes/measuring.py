@@ -9,7 +9,8 @@ from typing import Any
 
 IS_MEASURED = "COVERAGE_PROCESS_CONFIG" in os.environ
 
-_SAVE_AND_DIE = signal.SIGRTMAX - 1
+_SAVE_AND_DIE = 63
+"""A real-time signal of Linux that nothing else uses. Other systems have no name for it."""
 
 
 def flush_before_forks() -> None:
