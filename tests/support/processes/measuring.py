@@ -15,8 +15,16 @@ _SAVE_AND_DIE = 63
 
 def flush_before_forks() -> None:
     """Keep each child from saving its parent's data again, which takes longer than most run."""
-    if IS_MEASURED:
-        os.register_at_fork(before=sys.modules["coverage"].Coverage.current().get_data)
+    if not IS_MEASURED:
+        return
+    coverage = sys.modules["coverage"]
+
+    def flush() -> None:
+        with suppress(coverage.CoverageException):  # some tests use up all file descriptors
+            coverage.Coverage.current().get_data()
+
+    flush()  # creates the data file, which a failure at this step would leave broken for good
+    os.register_at_fork(before=flush)
 
 
 def accept_request_to_save() -> None:
