@@ -193,3 +193,11 @@ def test_unreachable_follower_gets_only_probes_until_it_replies() -> None:
     assert [append.entries for append in sent(core, raft.append)] == [()]
     tell(core, raft.append_accepted, index=1)
     assert sent(core, raft.append)[0].entries
+
+
+def test_oversized_command_rejects_the_whole_proposal() -> None:
+    """No follower could decode its entry."""
+    core = leader_of(1, 2, 3)
+    with pytest.raises(ValueError, match="a command has more than"):
+        core.propose([b"a", bytes(raft.ENTRY_DATA_MAX + 1)])
+    assert core.last_index == 1

@@ -6,7 +6,10 @@ modules behind them.
 
 from contextlib import suppress
 
+import pytest
+
 from kvstore.kvd.raft.core import Raft
+from kvstore.kvd.raft.options import RaftOptions
 from tests.kvstore.kvd.raft.cores import leader_of
 
 
@@ -36,3 +39,12 @@ def test_entries_are_a_copy() -> None:
     if isinstance(entries, list):
         entries.clear()
     assert len(core.entries(0, core.last_index)) == core.last_index == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("node_id", 0), ("max_inflight", 0), ("heartbeat_ticks", 0), ("election_ticks", 2)],
+)
+def test_unworkable_option_is_rejected(name: str, value: int) -> None:
+    with pytest.raises(ValueError, match=name):
+        RaftOptions(**{"node_id": 1, "heartbeat_ticks": 2, name: value})

@@ -116,6 +116,9 @@ class Model:
         for outside in ((self.base - 1, last), (after, len(self.entries))):
             with pytest.raises(InvariantError):
                 log.between(*outside)
+        assert log.term(after) == self.entries[after].term
+        with pytest.raises(InvariantError):
+            log.term(self.base - 1)
 
 
 @pytest.mark.parametrize("seed", range(10))

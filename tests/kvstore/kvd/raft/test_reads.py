@@ -69,6 +69,21 @@ def test_smaller_majority_releases_entries_and_reads() -> None:
     assert (core.commit_index, permits(core)) == (3, [ReadPermit(b"a", 2)])
 
 
+def test_removed_reader_gets_no_reply() -> None:
+    core = leader_of(1, 2, 3, conf_state=members(1, 2, 3, learners=(4,)))
+    core.propose_conf_change(member_change(raft.CONF_CHANGE_REMOVE_NODE, 4))
+    settle(core)
+    tell(core, raft.append_accepted, index=2)
+    settle(core)
+    tell(core, raft.read_request, 4)
+    core.request_read(b"own")
+    core.set_members(2, members(1, 2, 3))
+    tell(core, raft.heartbeat_reply, round=2)
+    output = core.take_output()
+    assert not any(isinstance(reply, raft.read_reply) for reply in output.messages)
+    assert output.permits == [ReadPermit(b"own", 2)]
+
+
 def test_only_voter_reads_after_its_first_write() -> None:
     core = core_of(1)
     core.campaign()
