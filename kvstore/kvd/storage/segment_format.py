@@ -342,9 +342,8 @@ def read_batch(data: bytes, offset: int, sequence: int, salt: int) -> Batch | No
     limit = body + length
     end = limit + len(_BATCH_TRAILER)
     if end > len(data):
-        raise DamagedDataError(
-            offset, body, len(data), f"batch {sequence} extends beyond the end of the segment"
-        )
+        problem = f"batch {sequence} extends beyond the end of the segment"
+        raise DamagedDataError(offset, offset, body, problem)
     records: list[SegmentRecord] = []
     position = body
     for _ in range(count):

@@ -1,6 +1,7 @@
 """Damage to a stored log. An unfinished batch is dropped, and all other damage is an error."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from typing import cast
@@ -18,12 +19,15 @@ from kvstore.kvd.storage.errors import (
 from kvstore.kvd.storage.recovery import read_log
 from kvstore.kvd.storage.segment_format import (
     CONTINUED_SIZE,
+    MAX_SEGMENT_SIZE,
+    MIN_SEGMENT_SIZE,
     SECTOR,
     TERM,
     LogOwner,
     RecordKind,
     all_zero,
     pack_batch,
+    pack_segment_header,
     unpack_segment_header,
 )
 from kvstore.kvd.storage.wal import Wal
@@ -154,6 +158,36 @@ def test_repeated_batch_is_rejected() -> None:
     batch = sample.disk.files()[sample.last_segment][sample.start : sample.end]
     error = expect_corruption(sample.overwrite(sample.last_segment, sample.end, batch))
     assert error.problem == "found batch 2 instead of batch 3"
+
+
+@pytest.mark.parametrize(
+    ("field_offset", "value", "problem"),
+    [(12, 4096, "batch 2 extends beyond the end"), (16, 3, "record 3 of 3 in batch 2")],
+    ids=["length", "count"],
+)
+def test_impossible_batch_header_is_rejected(field_offset: int, value: int, problem: str) -> None:
+    """Its checksum is right, so it is not an unfinished write."""
+    sample = SampleLog([10], [8])
+    content = sample.disk.files()[sample.last_segment]
+    header = bytearray(content[sample.start : sample.start + 20])
+    header[field_offset : field_offset + 4] = value.to_bytes(4)
+    header += crc32(header, unpack_segment_header(content).salt).to_bytes(4)
+    error = expect_corruption(sample.overwrite(sample.last_segment, sample.start, bytes(header)))
+    assert error.problem.startswith(problem)
+
+
+@pytest.mark.parametrize("size", [MIN_SEGMENT_SIZE - 1, MAX_SEGMENT_SIZE + 1])
+def test_impossible_segment_size_is_rejected(size: int) -> None:
+    sample = SampleLog([10])
+    header = unpack_segment_header(sample.disk.files()[sample.last_segment])
+    disk = sample.overwrite(sample.last_segment, 0, pack_segment_header(replace(header, size=size)))
+    assert expect_corruption(disk).problem == f"invalid segment size {size}"
+
+
+def test_batch_magic_at_end_of_segment_is_not_a_batch() -> None:
+    sample = SampleLog([10])
+    disk = sample.overwrite(sample.last_segment, MIN_SEGMENT_SIZE - 4, b"BTCH")
+    assert read_log_content(disk) == sample.log
 
 
 @pytest.mark.parametrize(("start", "end"), [(SECTOR + 300, 4096), (2 * SECTOR, 3 * SECTOR)])
@@ -290,6 +324,14 @@ def test_contradicting_record_is_rejected(record: tuple[int, int, bytes]) -> Non
     batch = pack_batch(2, salt, [(RecordKind.COMPACTED, 2, TERM.pack(5)), record])
     error = expect_corruption(sample.overwrite(sample.last_segment, sample.end, batch))
     assert error.problem.startswith("cannot")
+
+
+@pytest.mark.parametrize("kind", [RecordKind.COMPACTED, RecordKind.RESTORED])
+def test_snapshot_point_without_term_is_rejected(kind: RecordKind) -> None:
+    sample = SampleLog([1])
+    salt = unpack_segment_header(sample.disk.files()[sample.last_segment]).salt
+    disk = sample.overwrite(sample.last_segment, sample.end, pack_batch(2, salt, [(kind, 1, b"")]))
+    assert "a term of 0 bytes" in expect_corruption(disk).problem
 
 
 @pytest.mark.parametrize("offset", [1, 1 << 19, (1 << 20) + 9])
