@@ -244,11 +244,6 @@ class SnapshotWriter:
             self._file.discard()
             raise
 
-    @property
-    def size(self) -> int:
-        """The size of the file so far."""
-        return self._file.size
-
     def write(self, piece: bytes) -> None:
         """Add a piece of the content, which `SnapshotFile.pieces` returns unchanged.
 

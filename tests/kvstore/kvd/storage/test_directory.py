@@ -13,6 +13,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -46,6 +47,7 @@ from kvstore.kvd.storage.errors import (
     CorruptionError,
     DirectoryLockedError,
     DiskFullError,
+    LogUnusableError,
     StorageError,
     directory_error_message,
 )
@@ -57,7 +59,7 @@ from kvstore.kvd.storage.vfs import OsVfs, Vfs
 from kvstore.kvd.storage.wal import Wal
 from tests.kvstore.cluster import python
 from tests.kvstore.kvd import records
-from tests.kvstore.kvd.storage.faulty_disk import Crash, FaultyDisk
+from tests.kvstore.kvd.storage.faulty_disk import Crash, FaultyDisk, FaultyFile
 
 pytestmark = pytest.mark.core
 
@@ -107,6 +109,13 @@ def test_error_does_not_suggest_another_directory(
     assert "--data-dir" not in message
 
 
+def test_unreadable_directory_may_hold_data(tmp_path: Path) -> None:
+    error = PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(tmp_path))
+    with patch.object(Path, "iterdir", side_effect=error):  # no mode would keep root out
+        message = directory_error_message(error, tmp_path, "--data-dir")
+    assert message.endswith(f"chmod -R u+rwX {tmp_path}")
+
+
 def test_error_suggests_another_directory(tmp_path: Path) -> None:
     error = PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(tmp_path / "missing"))
     assert directory_error_message(error, tmp_path / "missing", "--data-dir").endswith(
@@ -137,6 +146,17 @@ def test_lock_error_names_other_process(tmp_path: Path) -> None:
         holder.kill()
         holder.wait()
         DirectoryLock(tmp_path).close()
+
+
+def test_lock_holder_is_unknown_on_macos(tmp_path: Path) -> None:
+    """Its `struct flock` has another layout, so the answer would be a wrong process id."""
+    with (
+        patch("kvstore.kvd.storage.directory.sys", SimpleNamespace(platform="darwin")),
+        patch.object(fcntl, "lockf", side_effect=BlockingIOError),
+        patch.object(fcntl, "fcntl", side_effect=AssertionError),
+        pytest.raises(DirectoryLockedError, match="in use by another process"),
+    ):
+        DirectoryLock(tmp_path)
 
 
 @pytest.mark.logs_traceback("DirectoryLockedError")
@@ -306,6 +326,22 @@ def test_start_is_counted_on_full_disk() -> None:
     assert next_incarnation(disk, DIRECTORY, os.urandom) == (directory_id, 2)
     assert not disk.has_unsynced_writes
     assert read_identity(disk, DIRECTORY) == (directory_id, 2)
+
+
+def test_first_start_fails_on_full_disk() -> None:
+    disk = new_disk()
+    disk.capacity = 0
+    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        next_incarnation(disk, DIRECTORY, os.urandom)
+
+
+def test_start_fails_if_it_cannot_be_synced() -> None:
+    disk = new_disk()
+    identity = next_incarnation(disk, DIRECTORY, os.urandom)
+    disk.sync_fails_in = 0
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        next_incarnation(disk, DIRECTORY, os.urandom)
+    assert read_identity(disk, DIRECTORY) == identity
 
 
 def test_damaged_last_led_term_is_ignored() -> None:
@@ -491,6 +527,32 @@ def test_append_fails_without_space_for_record() -> None:
         wal.append([entry(2)], VOTE)
         assert segments == [1, 1]
         assert wal.last_index == 2
+
+
+def test_log_is_unusable_if_segment_cannot_be_recorded() -> None:
+    def record_segment(_: int) -> None:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    with recover_node(new_disk(), JOINING).wal as wal:
+        wal.record_segments(newest_segment=0, callback=record_segment)
+        for _ in range(2):
+            with pytest.raises(LogUnusableError, match="could not record a new segment"):
+                wal.append([entry(1)], VOTE)
+
+
+def test_append_succeeds_if_its_batch_cannot_be_recorded() -> None:
+    disk, write = new_disk(), FaultyFile.write
+
+    def write_only_the_log(file: FaultyFile, offset: int, data: bytes) -> None:
+        if file.is_at(DIRECTORY / "member"):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        write(file, offset, data)
+
+    wal = recover_node(disk, FOUNDING).wal
+    with patch.object(FaultyFile, "write", write_only_the_log):
+        wal.append([entry(2)], VOTE)
+    disk.lose_power()
+    assert recover_node(disk).wal.last_index == 2
 
 
 @pytest.mark.parametrize("slot", [0, 1])

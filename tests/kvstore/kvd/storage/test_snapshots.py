@@ -243,6 +243,13 @@ def test_aborted_snapshot_leaves_no_file() -> None:
     assert disk.open_files == 0
 
 
+def test_leftover_of_unfinished_snapshot_is_replaced() -> None:
+    store = open_store(FaultyDisk(1))
+    store.create(point_at(5)).write(b"x" * 5000)
+    write_snapshot(store, 20, SECOND)
+    assert read_newest(store) == (point_at(20), SECOND)
+
+
 def test_received_blocks_are_checked_without_reading_the_file() -> None:
     disk = FaultyDisk(1)
     pieces: list[bytes] = []
@@ -394,6 +401,14 @@ def test_other_format_is_rejected(file_format: bytes) -> None:
     rest = THIRD_BYTES[len(header) + 4 :]
     disk.put(THIRD_PATH, bytes(header) + crc32(header).to_bytes(4, "big") + rest)
     with pytest.raises(UnsupportedFormatError, match="run the version that wrote it"):
+        open_store(disk).newest()
+
+
+def test_invalid_metadata_is_rejected() -> None:
+    header = THIRD_BYTES[:12] + bytes(4) + THIRD_BYTES[16:24]  # the metadata has a length of 0
+    disk = FaultyDisk(1)
+    disk.put(THIRD_PATH, header + crc32(header).to_bytes(4, "big"))
+    with pytest.raises(CorruptionError, match="invalid snapshot metadata"):
         open_store(disk).newest()
 
 

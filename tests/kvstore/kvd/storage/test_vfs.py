@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from runpy import run_path
+from types import SimpleNamespace
 
 import pytest
 
@@ -63,3 +64,22 @@ def test_short_reads_and_writes_are_continued(
         file.write(2, b"0123456789")
         assert file.read(1, 10) == b"\x00012345678"
         assert file.read(5, 99) == b"3456789"
+
+
+def test_second_close_spares_reused_descriptor(tmp_path: Path) -> None:
+    first = OsVfs().create(tmp_path / "first")
+    first.close()
+    with closing(OsVfs().create(tmp_path / "second")) as second:
+        first.close()
+        second.write(0, b"data")
+
+
+def test_calls_that_windows_lacks_are_avoided(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(OsVfs().create(tmp_path / "file")) as file:
+        monkeypatch.setattr(vfs, "sys", SimpleNamespace(platform="win32", maxsize=1 << 62))
+        for name in ("posix_fadvise", "statvfs"):
+            monkeypatch.delattr(os, name, raising=False)
+        file.start_sync(0, 1)
+        assert OsVfs().free_files(tmp_path) == 1 << 62

@@ -21,6 +21,7 @@ from kvstore.kvd.storage.errors import (
     LogUnusableError,
 )
 from kvstore.kvd.storage.recovery import read_log, stored_identity
+from kvstore.kvd.storage.segment_format import MAX_SEGMENT_SIZE, MIN_SEGMENT_SIZE
 from kvstore.kvd.storage.stored_log import SnapshotPoint, StoredLog
 from kvstore.kvd.storage.vfs import OsVfs
 from kvstore.kvd.storage.wal import Wal
@@ -28,6 +29,7 @@ from tests.kvstore.kvd.storage.faulty_disk import (
     Crash,
     Fault,
     FaultyDisk,
+    FaultyFile,
     GatedVfs,
     fail_at_each_call,
 )
@@ -548,6 +550,47 @@ def test_compaction_keeps_segments_with_later_entries(index: int) -> None:
     point = SnapshotPoint(index, 1)
     assert read_content(disk) == LogContent(point, tuple(entries[index:]), LARGE_STATE)
     assert len(disk.files()) == max(3 - index // 2, 1)
+
+
+def test_entry_may_replace_one_in_deleted_segment() -> None:
+    disk, entries = FaultyDisk(1), [entry(2, i, b"new") for i in (2, 3)]
+    with open_or_create(disk) as wal:
+        for index in (1, 2, 3):  # the third begins a segment
+            wal.append([entry(1, index, b"x" * 1500)])
+        wal.append(entries, LARGE_STATE)
+        wal.compact(SnapshotPoint(2, 2))
+    assert len(disk.files()) == 1
+    assert read_content(disk) == LogContent(SnapshotPoint(2, 2), (entries[1],), LARGE_STATE)
+
+
+@pytest.mark.parametrize("size", [MIN_SEGMENT_SIZE - 1, MAX_SEGMENT_SIZE + 1])
+def test_unreadable_segment_size_is_rejected(size: int) -> None:
+    disk = FaultyDisk(1)
+    open_or_create(disk).close()
+    with pytest.raises(ValueError, match=f"segment_size {size}"):
+        Wal(read_log(disk, DIRECTORY, OWNER), segment_size=size)
+
+
+def test_spare_segment_is_used_if_the_old_one_cannot_be_overwritten(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    disk, entries = FaultyDisk(1), [entry(1, i, b"x" * 2500) for i in (1, 2)]
+    write = FaultyFile.write
+
+    def write_only_new_segment(file: FaultyFile, offset: int, data: bytes) -> None:
+        if file.is_at(old_segment):
+            write(file, offset, data[:10])
+            raise OSError(errno.ENOSPC, "No space left on device")
+        write(file, offset, data)
+
+    with open_or_create(disk) as wal:
+        wal.append(entries[:1])
+        (old_segment,) = disk.files()
+        wal.prepare_segment()
+        monkeypatch.setattr(FaultyFile, "write", write_only_new_segment)
+        wal.append(entries[1:])
+    disk.lose_power()
+    assert read_content(disk) == EMPTY.append(entries)
 
 
 def test_older_snapshot_does_not_replace_log() -> None:
