@@ -54,8 +54,6 @@ def events(
     A reply may be empty even if more events remain. There are none left once `next.revision` is
     above `revision`. Raises `RequestError`: KV_INVALID, KV_COMPACTED.
     """
-    if flags & ~WATCH_FLAGS:
-        raise RequestError(kv.KV_INVALID, f"unknown watch flags: {flags & ~WATCH_FLAGS:#x}")
     spans = [bounds(keys) for keys in ranges]
     first = position.revision or revision + 1  # 0 means the next change
     if first < compacted_revision:

@@ -64,17 +64,15 @@ class GarbageCollector:
             if not self._queue and not self._start_pass(compacted_revision):
                 return freed_bytes, False
             namespace = self._queue[-1]
-            space = self._spaces.get(namespace)
-            if space is not None:
-                items: list[kv.kv_item] = []
-                remaining_steps, removed_bytes = space.collect(self._pass_revision, steps, items)
-                self.compacted_changes.add(namespace, items)
-                freed_bytes += removed_bytes
-                if not remaining_steps:
-                    return freed_bytes, True
-                steps = remaining_steps
-                if space.is_empty:
-                    del self._spaces[namespace]
+            space = self._spaces[namespace]
+            items: list[kv.kv_item] = []
+            steps, removed_bytes = space.collect(self._pass_revision, steps, items)
+            self.compacted_changes.add(namespace, items)
+            freed_bytes += removed_bytes
+            if not steps:
+                return freed_bytes, True
+            if space.is_empty:
+                del self._spaces[namespace]
             steps -= 1
             self._queue.pop()
             if not self._queue:

@@ -295,18 +295,10 @@ class Keyspace:
 
         Return them, and True if no such versions are left.
         """
-        index = self._live
+        index = self._live if key in self._live.entries else self._deleted
         versions = index.entries.get(key)
-        if versions is None:
-            index = self._deleted
-            versions = index.entries.get(key)
-            if versions is None:
-                return [], True
-        if not isinstance(versions, list):
-            if versions.key_version or versions.mod_revision > keep_from:
-                return [], True
-            index.remove(key)
-            return [versions], True
+        if not isinstance(versions, list):  # a key's only version is never a tombstone
+            return [], True
         oldest_visible = bisect_right(versions, keep_from, key=_mod_revision) - 1
         if oldest_visible < 0:
             return [], True
@@ -388,7 +380,7 @@ class ChangeHistory:
 
     def __init__(self) -> None:
         self._revisions = array("Q")
-        self._changes: list[kv.kv_item | tuple[kv.kv_item, ...] | None] = []
+        self._changes: list[kv.kv_item | tuple[kv.kv_item, ...]] = []
         self._start = 0
         """The position of the oldest revision. Everything before it was dropped."""
         self._dropped_items = 0
@@ -427,10 +419,7 @@ class ChangeHistory:
         position = bisect_left(revisions, first, self._start)
         while position < len(revisions) and (revision := revisions[position]) <= last:
             change = changes[position]
-            if isinstance(change, tuple):
-                yield revision, change
-            elif change is not None:
-                yield revision, (change,)
+            yield revision, change if isinstance(change, tuple) else (change,)
             position += 1
 
     def oldest(self, last: int) -> kv.kv_item | None:
@@ -449,7 +438,7 @@ class ChangeHistory:
             self._dropped_items += 1
             if self._dropped_items < len(change):
                 return
-        self._changes[start] = None
+        self._changes[start] = ()
         self._dropped_items = 0
         self._start = start + 1
         # Trimming copies the remaining entries, so wait until at least half can be removed.

@@ -123,11 +123,7 @@ class SnapshotReader:
         if record_end != end:
             raise MalformedSnapshotError(f"record {self._records} is longer than its content")
         group = _GROUPS[record.kind]
-        if (
-            group < self._group
-            or (group == self._group and record.kind in _SINGLE_KINDS)
-            or (not self._group and record.kind != snapshot.SNAPSHOT_HEAD)
-        ):
+        if group < self._group or (group == self._group and record.kind in _SINGLE_KINDS):
             raise MalformedSnapshotError(
                 f"record {self._records}, of kind {record.kind}, is misplaced"
             )
@@ -309,8 +305,6 @@ class _Namespaces:
         name = self._name
         if name is None:
             return
-        if not self._index:
-            raise MalformedSnapshotError("a namespace is empty")
         if self._newest_items:
             self._history.append(self._newest_items[-1].mod_revision, self._newest_items)
         for key in self._leased:

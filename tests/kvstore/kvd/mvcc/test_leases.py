@@ -91,6 +91,47 @@ def test_leases_beyond_work_limit_remain_due(
     assert (state_machine.keys, state_machine.expired_leases().leases) == (0, (2,))
 
 
+def test_leases_beyond_size_of_command_expire_next(
+    state_machine: StateMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(commands, "COMMAND_EXPIRIES_MAX", 1)
+    for change in (grant(2, ttl_ms=2000), advance_lease_clock(2000)):
+        apply(state_machine, change)
+    batches = []
+    while due := state_machine.expired_leases():
+        batches.append(due.leases)
+        apply(state_machine, expire_due(due))
+    assert sorted(batches) == [(1,), (2,)]
+
+
+def test_leases_expire_after_many_others_were_revoked(
+    state_machine: StateMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Revoked leases must not fill the queue, of which one call checks only a part."""
+    monkeypatch.setattr(leases, "_MAX_OUTDATED", 0)
+    monkeypatch.setattr(leases, "_MAX_CHECKED", 6)
+    for lease in range(2, 50):
+        apply(state_machine, grant(lease, ttl_ms=1000))
+        apply(state_machine, revoke(lease))
+    for change in (grant(50, ttl_ms=1000), advance_lease_clock(2000)):
+        apply(state_machine, change)
+    assert sorted(state_machine.expired_leases().leases) == [1, 50]
+
+
+@pytest.mark.parametrize("limit", ["KV_ITEMS_MAX", "KV_REPLY_MAX"])
+def test_keys_of_lease_come_in_pages(
+    state_machine: StateMachine, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    for key in (b"c", b"a"):
+        apply(state_machine, put(key, lease=1))
+    monkeypatch.setattr(kv, limit, 2)
+    pages = [state_machine.lease_ttl(1, b"", keys=True, after=after) for after in (b"", b"b")]
+    assert [([leased.key for leased in page.keys], page.more) for page in pages] == [
+        ([b"a", b"b"], True),
+        ([b"c"], False),
+    ]
+
+
 def rule(start: bytes, stop: bytes, *namespaces: bytes) -> commands.command_rule:
     return commands.command_rule(namespaces, (commands.command_span(start, stop),))
 

@@ -292,6 +292,27 @@ def test_touched_keys_include_both_branches() -> None:
         assert touched_keys(change) is None
 
 
+def test_unknown_operation_changes_nothing() -> None:
+    operations = kv.kv_operation_KV_OPERATION_PUT(put_op(b"k")), kv.kv_operation_default(kind=99)
+    change = commands.command_change_COMMAND_TXN(kv.kv_txn_op((), operations, ()))
+    assert touched_keys(change) is None
+    store = VersionedStore()
+    assert store.apply(as_command(change)).code == kv.KV_INVALID
+    assert store.get(b"", b"k", 0) is None
+
+
+def test_store_rejects_command_without_keys() -> None:
+    with pytest.raises(TypeError, match="names no keys"):
+        VersionedStore().apply(as_command(grant(1)))
+
+
+def test_changed_since_gives_up_after_max_count() -> None:
+    store = VersionedStore()
+    store.apply(as_command(txn(put_op(b"a"), put_op(b"b"))))
+    assert store.changed_since(0, max_count=2) == [(b"", b"a"), (b"", b"b")]
+    assert store.changed_since(0, max_count=1) is None
+
+
 def test_only_puts_and_grants_take_space() -> None:
     assert all(map(takes_space, (put(b"k"), txn(failure=[put_op(b"k")]), grant(1))))
     assert not any(map(takes_space, (delete(), txn(delete_op()), revoke(1), compact(1))))

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import raft, snapshot
-from kvstore.kvd.mvcc import keyspace, snapshot_writer
+from kvstore.kvd.mvcc import keyspace, snapshot_reader, snapshot_writer
+from kvstore.kvd.mvcc.command_results import MaintenanceDone, items_in, to_record
 from kvstore.kvd.mvcc.log_commands import FEATURE_LEVEL_MAX
 from kvstore.kvd.mvcc.snapshot_reader import MalformedSnapshotError
 from kvstore.kvd.mvcc.snapshot_writer import PIECE_MAX
@@ -140,14 +141,17 @@ def test_inconsistent_head_is_rejected(changed: dict[str, object]) -> None:
 @pytest.mark.parametrize(
     ("name", "changed", "error"),
     [
+        ("session", {"session": 0}, "session 0 is a duplicate"),
         ("session", {"opened": 18}, "opened in the future"),
         ("session", {"lowest_unanswered": 2}, "change 1 is misplaced"),
         ("base", {"key_versions": (0,)}, "did not exist below"),
         ("base", {"key_sizes": (0,), "keys": b""}, "not in order"),
+        ("base", {"key_sizes": ()}, "a record without items"),
         ("base", {"leases": ()}, "different lengths"),
         ("base", {"keys": b"long"}, "do not match their sizes"),
         ("base", {"values": b""}, "do not match their sizes"),
         ("base", {"name_space": b"z"}, "namespaces are not in order"),
+        ("changes", {"key_sizes": (0,) * 7, "keys": b""}, "a change has no key"),
         ("changes", {"mod_revisions": (3, 5, 4, 6, 6, 7, 8)}, "out of place"),
         ("changes", {"key_versions": (0, 1, 2, 2, 0, 0, 1)}, "a deleted key did not exist"),
         ("changes", {"leases": (9, 0, 0, 0, 0, 0, 0)}, "lease 9, which does not exist"),
@@ -162,6 +166,35 @@ def test_inconsistent_record_is_rejected(name: str, changed: dict[str, object], 
     ]
     with pytest.raises(MalformedSnapshotError, match=error):
         StateMachine.restore([encode_records(damaged)])
+
+
+@pytest.mark.parametrize("kind", [snapshot.SNAPSHOT_LEASES, snapshot.SNAPSHOT_SESSION])
+def test_duplicate_record_is_rejected(kind: int) -> None:
+    damaged = [record for record in records() for _ in range(2 if record.kind == kind else 1)]
+    with pytest.raises(MalformedSnapshotError, match=r"lease 5 is out of order|7 is a duplicate"):
+        StateMachine.restore([encode_records(damaged)])
+
+
+@pytest.mark.parametrize("limit", ["LEASES_MAX", "SESSIONS_MAX", "SESSION_RESULTS_MAX"])
+def test_snapshot_beyond_limit_is_rejected(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_reader, limit, 0)
+    with pytest.raises(MalformedSnapshotError, match="too many"):
+        StateMachine.restore([CONTENT])
+
+
+def test_snapshot_without_head_is_rejected() -> None:
+    for headless in (records()[1:], [snapshot.snapshot_record_SNAPSHOT_END(records=0)]):
+        with pytest.raises(MalformedSnapshotError, match="the head is missing"):
+            StateMachine.restore([encode_records(headless)])
+
+
+def test_result_of_internal_command_is_never_stored() -> None:
+    with pytest.raises(TypeError, match="internal commands"):
+        to_record(MaintenanceDone())
+
+
+def test_stored_result_of_unknown_operation_has_no_items() -> None:
+    assert items_in(kv.kv_operation_result_default(kind=99)) == ()
 
 
 def test_snapshot_keeps_start_of_each_term() -> None:
