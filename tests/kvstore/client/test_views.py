@@ -16,8 +16,10 @@ import kvstore
 from kvstore import Event, Store
 from kvstore.client import async_view
 from kvstore.client._generated import view as blocking_view
-from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.changes import compact, delete, single
+from tests.kvstore.client.fake_cluster import Cluster, Node
 from tests.kvstore.cluster import within
+from tests.kvstore.kvd.mvcc.state_machines import apply
 
 TIMEOUT = 60.0
 INITIAL = {f"k{number}": "a" for number in range(6)}
@@ -132,6 +134,22 @@ def test_restore_is_one_batch(cluster: Cluster, store: Any, writer: Store) -> No
     recorder.next()
     cluster.restore_backup(backup)
     assert recorder.next() == ([*(f"put {key}" for key in INITIAL), "delete k9"], INITIAL)
+
+
+@pytest.mark.usefixtures("writer")
+def test_compaction_between_first_pages_starts_over(
+    cluster: Cluster, store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    handle, changes = Node.handle, [delete(single(b"k0")), compact(0)]
+
+    def compact_before_second_page(node: Node, name: str, arg: Any, execute: Any) -> Any:
+        while name == "KV_RANGE" and arg.range.page.after and changes:
+            apply(cluster.state_machine, changes.pop(0))
+        return handle(node, name, arg, execute)
+
+    monkeypatch.setattr(Node, "handle", compact_before_second_page)
+    with store.view(prefix="k") as view:
+        assert texts(view).keys() == INITIAL.keys() - {"k0"}
 
 
 def test_restore_between_pages_starts_over(cluster: Cluster, writer: Store) -> None:

@@ -1,8 +1,10 @@
 """Properties of calls under any sequence of faults, without sockets or clocks."""
 
+import threading
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
+from unittest.mock import patch
 from weakref import ref
 
 import pytest
@@ -10,15 +12,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore import errors
+from kvstore._generated import kv
 from kvstore.client.base.flow import CHANGE, READ, Send, Sleep, StoreCall
-from kvstore.client.calls import changes
+from kvstore.client.base.validation import checked_freshness, key_range
+from kvstore.client.calls import changes, reads
 from kvstore.client.calls.call_runner import MAX_REDIRECTED_SIZE
 from kvstore.client.calls.leases import CLOCK_DIFFERENCE, LeaseKeeper
+from kvstore.client.calls.registration import ServiceRegistration
 from kvstore.client.calls.retry import FIRST_ROUND
+from kvstore.client.calls.watch_cursor import WatchCursor
 from tests.kvstore.client.fake_driver import (
     COMMIT,
     CONNECTION_ERRORS,
     ERROR_REPLIES,
+    HEADER,
     TIMEOUT,
     FakeDriver,
     get,
@@ -172,6 +179,77 @@ def test_pending_change_keeps_its_session() -> None:
     headers = [header_of(first), header_of(second)]
     assert [(h.session, h.sequence) for h in headers] == [(1, 2), (1, 2)]
     slow.close()
+
+
+@pytest.mark.parametrize(
+    ("uses_etcd", "write_age", "min_revision", "max_age_ms"),
+    [
+        (False, 2.0, COMMIT.revision, 60_000),
+        (True, 0.5, COMMIT.revision, 60_000),
+        (True, 2.0, 0, 1998),
+        (True, 100.0, 0, 60_000),
+    ],
+)
+def test_read_from_etcd_is_younger_than_old_own_write(
+    uses_etcd: bool, write_age: float, min_revision: int, max_age_ms: int
+) -> None:
+    driver = FakeDriver([], step_cost=0.0)
+    runner = driver.runner(1)
+    runner.nodes.members.uses_etcd = uses_etcd
+    run_call(driver, runner, put())
+    driver.now += write_age
+    (read,), _ = run_call(driver, runner, reads.get("k", 0, checked_freshness(None, max_age=60)))
+    assert (read.header.min_revision, read.header.max_age_ms) == (min_revision, max_age_ms)
+
+
+def test_result_of_unknown_operation_is_an_error() -> None:
+    ok = kv.kv_txn_ok(COMMIT, 1, succeeded=True, results=(kv.kv_operation_result_default(99),))
+    flow = FakeDriver([]).runner(1, exactly_once=False).run(changes.Transaction().build_call(), 5.0)
+    next(flow)
+    with pytest.raises(errors.ProtocolError, match="unknown kind 99") as excinfo:
+        flow.send(kv.kv_txn_reply(HEADER, kv.kv_txn_result_KV_OK(ok)))
+    assert excinfo.value.may_have_executed
+
+
+def test_event_of_unknown_kind_is_not_skipped() -> None:
+    event = kv.kv_event(kind=99, item=kv.kv_item(b"k", b"", 5, 5, 1, 0), previous=None)
+    ok = kv.kv_watch_ok((event,), next=kv.kv_watch_position(revision=6, offset=0))
+    cursor = WatchCursor([key_range("k")], revision=5)
+    flow = cursor.poll(FakeDriver([]).runner(1), wait=0.0, timeout=TIMEOUT)
+    next(flow)
+    with pytest.raises(errors.ProtocolError, match="unknown kind 99"):
+        flow.send(kv.kv_watch_reply(HEADER, kv.kv_watch_result_KV_OK(ok)))
+    assert cursor.revision == 5
+
+
+def test_forked_child_cannot_grant_lease_of_parent_again() -> None:
+    driver, keeper = FakeDriver([]), LeaseKeeper(9.0)
+    runner = driver.runner(1)
+    driver.drive(keeper.start(runner, TIMEOUT), driver.now + TIMEOUT)
+    with (
+        patch("os.getpid", return_value=-1),
+        pytest.raises(errors.LeaseNotFoundError, match="belongs to the parent process"),
+    ):
+        next(keeper.grant(runner, runner.deadline_in(TIMEOUT)))
+
+
+def test_registration_retries_its_grant_until_its_user_is_gone() -> None:
+    driver, user = FakeDriver([]), threading.Event()
+    runner = driver.runner(1, exactly_once=False)
+    registration = ServiceRegistration("k", "v", ttl=9.0)
+    driver.drive(registration.start(runner, TIMEOUT), driver.now + TIMEOUT)
+    flow = registration.keep_alive(runner, ref(user))
+    driver.perform(next(flow))
+    assert flow.send(None).procedure.name == "KV_LEASE_KEEPALIVE"
+    step = flow.throw(errors.LeaseNotFoundError("expired"))
+    driver.sent.clear()
+    driver.outcomes = ["no_space"]
+    while len(driver.sent) < 4:
+        step = flow.send(driver.perform(step))
+    procedures = [request.procedure for request in driver.sent]
+    assert procedures == ["KV_LEASE_GRANT", "KV_LEASE_GRANT", "KV_GET", "KV_TXN"]
+    del user
+    assert next(flow, None) is None
 
 
 def test_lease_time_starts_when_renewal_is_sent() -> None:

@@ -221,6 +221,16 @@ def test_short_leadership_is_observed(cluster: Cluster, store: Any) -> None:
     assert [next(leaders).value for _ in range(2)] == [b"b", b"c"]
 
 
+def test_observer_continues_with_current_leader_after_compaction(store: Any) -> None:
+    election = store.election("jobs")
+    leaders = election.observe()
+    with election.campaign("a", ttl=3000):
+        assert next(leaders).value == b"a"
+    with election.campaign("b", ttl=3000):
+        store.compact(store.put("other", "v").revision)
+        assert next(leaders).value == b"b"
+
+
 @pytest.mark.timed
 def test_kvctl_waits_for_cluster_to_start(cluster: Cluster) -> None:
     stop_all(cluster)

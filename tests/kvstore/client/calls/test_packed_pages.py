@@ -79,3 +79,5 @@ def test_damaged_items_are_an_error_for_their_reader() -> None:
     items.decode()
     with pytest.raises(ProtocolError, match="not valid XDR"):
         list(items)
+    with pytest.raises(ProtocolError, match="not valid XDR"):
+        _ = items[0]

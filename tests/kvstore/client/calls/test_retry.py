@@ -207,6 +207,15 @@ def test_silent_node_is_avoided_longer_each_time() -> None:
     assert nodes.usable_leader(A, now + 10.0) == A
 
 
+def test_failures_of_ever_new_addresses_are_forgotten() -> None:
+    nodes = NodeSelector([A])
+    addresses = [f"tcp://n{number}:1" for number in range(100)]
+    for address in addresses:
+        nodes.record_failure(address, 0.0)
+    assert nodes.usable_leader(addresses[0], 0.0) == addresses[0]
+    assert nodes.usable_leader(addresses[-1], 0.0) is None
+
+
 def test_busy_node_gets_requested_pause() -> None:
     plan = make_plan(NodeSelector([A]), repeatable=False)
     plan.next(0.0)

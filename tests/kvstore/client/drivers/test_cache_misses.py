@@ -109,6 +109,27 @@ def test_miss_has_reason_until_next_hit(
         assert store.cache.reason == ""
 
 
+@pytest.mark.usefixtures("shared_keys")
+@pytest.mark.parametrize("policy_revision", [0, 3])
+def test_reason_names_policy_only_if_there_is_one(
+    cluster: Cluster, connect: Connect, policy_revision: int
+) -> None:
+    cluster.nodes[0].properties["policy_revision"] = str(policy_revision)
+    with connect(cluster.nodes[0].address, local_cache=True) as store:
+        store.get("other")
+        assert ("--cache-group" in store.cache.reason) == bool(policy_revision)
+
+
+@pytest.mark.usefixtures("shared_keys")
+def test_node_without_leader_does_not_choose_the_cluster(
+    cluster: Cluster, connect: Connect
+) -> None:
+    cluster.leader = None
+    with connect(cluster.nodes[0].address, local_cache=True) as store:
+        assert store.get("k", consistency="serializable") is None
+        assert "has no leader, or belongs to another cluster" in store.cache.reason
+
+
 def test_reason_follows_leader_with_one_address(
     cluster: Cluster, shared_keys: SharedKeys, connect: Connect
 ) -> None:

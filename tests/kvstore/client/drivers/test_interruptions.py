@@ -13,14 +13,22 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import kvstore
 from kvstore import errors
+from kvstore.client.base.flow import Sleep
+from kvstore.client.base.settings import Settings
 from kvstore.client.calls.call_runner import RequestSequence
+from kvstore.client.drivers import sync_driver
+from kvstore.client.drivers.async_driver import AsyncFlowDriver
+from rpcgen_py import Connection
+from tests.kvstore.client.fake_cluster import Cluster
+from tests.kvstore.client.fake_driver import put
 from tests.kvstore.client.interruptions import CODE, IS_SOAK, ignore_dropped_interrupt, interrupt
-from tests.kvstore.cluster import Kvd, within
+from tests.kvstore.cluster import Kvd, eventually, within
 from tests.rpcgen_py.runtime.transport.harness import STEP_TIMEOUT, in_thread
 from tests.support.environment.ports import unconnectable_address
 from tests.support.processes.breakpoints import run_with_breakpoints
@@ -102,6 +110,53 @@ def test_close_ends_connection_attempt(connect: Connect) -> None:
         store.close()
         assert isinstance(pending.exception(60.0), errors.StoreClosedError)
         assert time.monotonic() - start_time < SOON
+
+
+def test_connection_that_opens_after_close_is_closed(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connection = Mock(spec=Connection)
+
+    def connect_after_close(*_: object, **__: object) -> Mock:
+        store.close()
+        assert has_failed.wait(STEP_TIMEOUT)
+        return connection
+
+    has_failed, store = threading.Event(), kvstore.connect(cluster.servers)
+    monkeypatch.setattr(sync_driver, "connect", connect_after_close)
+    with pytest.raises(errors.StoreClosedError):
+        store.get("k")
+    has_failed.set()
+    assert within(STEP_TIMEOUT, lambda: connection.close.called)
+
+
+def test_cancelled_flow_does_not_begin_to_sleep() -> None:
+    """`cancel` could not set the event of this step, so nothing would end the wait."""
+    canceller, event = sync_driver.Canceller(), Mock()
+    canceller.cancel()
+    canceller.sleep(Sleep(60.0, event))
+    event.wait.assert_not_called()
+
+
+async def test_close_between_flows_ends_the_operation(cluster: Cluster) -> None:
+    driver = AsyncFlowDriver([f"tcp://{cluster.nodes[0].address}"], Settings())
+    close_count = driver.close_count
+    await driver.close()
+    with pytest.raises(errors.StoreClosedError) as excinfo:
+        await driver.drive(driver.runner.run(put(), STEP_TIMEOUT), close_count=close_count)
+    assert not excinfo.value.may_have_executed
+    assert not cluster.nodes[0].received
+
+
+async def test_closing_watch_and_store_does_not_cancel_the_task(cluster: Cluster) -> None:
+    async with kvstore.connect_async(cluster.servers, timeout=60.0) as store:
+        watch = await store.watch("silent")
+        waiting = asyncio.create_task(watch.poll(60.0))
+        await eventually(lambda: len(cluster.headers("KV_WATCH")) >= 2)
+        watch.close()
+    await asyncio.wait([waiting])
+    assert not waiting.cancelled()
+    assert waiting.result() == ()
 
 
 @pytest.mark.timed

@@ -516,6 +516,39 @@ def test_segment_lookups_are_rare(cluster: Cluster, connect: Connect) -> None:
         assert store.cache.fallbacks == 50
 
 
+def test_unchanged_list_of_segments_causes_no_lookup(
+    cluster: Cluster,
+    connect: Connect,
+    monkeypatch: pytest.MonkeyPatch,
+    skip_time: Callable[[float], None],
+) -> None:
+    monkeypatch.setattr("kvstore.hotcache.segments.live_segments", set)  # other tests add some
+    monkeypatch.setattr("kvstore.client.drivers.local_cache.unseeded_random", lambda: 1.0)
+    with connect(cluster.nodes[0].address, local_cache=True) as store:
+        store.cache.pauses = 1000.0, 1000.0  # the jitter delays only the lookup, to 1500 s
+        store.get("k")
+        skip_time(1001.0)
+        store.get("k")
+    assert count_calls(cluster, "KV_STATUS") == 1
+
+
+def test_segment_stays_open_while_leader_has_no_lease(shared_keys: SharedKeys, store: Any) -> None:
+    store.cache.pauses = 0.0, 0.0
+    assert get_value(store) == b"shared"
+    reader = store.cache.reader
+    shared_keys.writer.published.set_lease(0)
+    assert get_value(store) == b"node"
+    assert store.cache.reader is reader
+
+
+def test_segment_found_while_silent_is_used_later(shared_keys: SharedKeys, store: Any) -> None:
+    shared_keys.writer.published.set_alive(1)
+    assert get_value(store, consistency="serializable") == b"node"
+    assert "is not up to date" in store.cache.reason
+    shared_keys.writer.published.set_alive(FAR)
+    assert get_value(store, consistency="serializable") == b"shared"
+
+
 def unusable_segment(kind: str, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> SharedKeys:
     node = cluster.nodes[0]
     if kind == "of another node":

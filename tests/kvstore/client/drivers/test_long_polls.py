@@ -2,12 +2,14 @@
 
 import asyncio
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 
 import kvstore
 from kvstore import errors
 from kvstore.client.base.error_mapping import map_rpc_error
+from kvstore.client.base.flow import Share
 from kvstore.client.drivers import long_polls
 from rpcgen_py.errors import RpcError
 from tests.kvstore.cluster import Kvd, eventually
@@ -101,3 +103,15 @@ async def test_equal_watches_share_a_poll_but_end_separately(kvd: Kvd) -> None:
         assert [(await task).item.mod_revision for task in tasks] == revisions[:1] * 2
         for watch in watches[1], other:  # nobody has missed an event
             assert [(await anext(watch)).item.mod_revision for _ in "ab"] == revisions
+
+
+async def test_waiter_cancelled_as_poll_ends_does_not_affect_others() -> None:
+    async def run(_flow: object) -> str:
+        asyncio.get_running_loop().call_soon(cancelled.cancel)
+        return "events"
+
+    polls = long_polls.SharedPolls(run)
+    cancelled, other = (asyncio.create_task(polls.join(Share("key", Mock()))) for _ in range(2))
+    assert await other == "events"
+    await asyncio.wait([cancelled])
+    assert cancelled.cancelled()
