@@ -1,12 +1,16 @@
 """Files that are deleted or replaced while their node is running."""
 
 import asyncio
+import copy
+import errno
+import os
 import shutil
 import tempfile
 import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -15,9 +19,11 @@ from kvstore.kvd.engine.cluster.node import deleted_files
 from kvstore.kvd.engine.cluster.node.node import Node
 from kvstore.kvd.engine.cluster.replica.corruption import NO_CONTENT
 from kvstore.kvd.mvcc.command_results import RequestError
+from kvstore.kvd.raft.core import Raft
 from kvstore.kvd.storage.directory import DirectoryLock, next_incarnation, read_identity
 from kvstore.kvd.storage.snapshots import SnapshotStore
 from kvstore.kvd.storage.vfs import OsVfs
+from kvstore.kvd.storage.wal import Wal
 from tests.kvstore.cluster import Kvd
 from tests.kvstore.kvd.engine.cluster.node.single_node import serving, soon, wait_until
 from tests.kvstore.kvd.engine.cluster.replica.group import put
@@ -285,6 +291,85 @@ async def test_directory_of_another_node_is_not_changed(
             monkeypatch.setattr(owner, step, take_over)
             assert "in use" in await node.failed()
             assert [path.name for path in directory.iterdir()] == ["lock"]
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["other node", "copy of this node"])
+async def test_node_fails_if_another_has_run_in_its_directory(
+    tmp_path: Path, *, is_copy: bool
+) -> None:
+    """The other process has exited, so only the directory id shows that it was there."""
+    directory = tmp_path / "node"
+    async with serving(directory):
+        pass
+    next_incarnation(OsVfs(), tmp_path, lambda size: b"f" * size)
+    shutil.copy(tmp_path / "directory-id", directory)
+    if not is_copy:
+        (tmp_path / "directory-id").unlink()
+    other_identity = next_incarnation(OsVfs(), tmp_path, lambda size: b"g" * size)
+    async with serving(directory) as node:
+        (tmp_path / "directory-id").rename(directory / "directory-id")
+        assert "in use" in await node.failed()
+    assert read_identity(OsVfs(), directory) == other_identity
+
+
+async def test_log_is_not_rewritten_while_snapshot_is_installed(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    status = Raft.status
+
+    def installing(core: Raft) -> object:
+        return copy.replace(status(core), is_installing_snapshot=True)
+
+    async with serving(tmp_path, tick=0.01) as node:
+        await node.propose(put(b"k"), soon())
+        with (
+            patch.object(Raft, "status", installing),
+            patch.object(
+                Wal, "missing_files", autospec=True, side_effect=Wal.missing_files
+            ) as check,
+        ):
+            delete_newest_segment(tmp_path)
+            await wait_until(lambda: check.call_count > 3)
+            assert "rewriting the data" not in caplog.text
+        await wait_until(lambda: "all data is on the disk again" in caplog.text)
+
+
+def fail_to_record_log(monkeypatch: pytest.MonkeyPatch, code: int) -> threading.Event:
+    """Fail the last step of each rewrite with the error `code`, until the returned event is set."""
+    rename, is_repaired = OsVfs.rename, threading.Event()
+
+    def rename_or_fail(vfs: OsVfs, old: Path, new: Path) -> None:
+        if new.name == "member" and not is_repaired.is_set():
+            raise OSError(code, os.strerror(code))
+        rename(vfs, old, new)
+
+    monkeypatch.setattr(OsVfs, "rename", rename_or_fail)
+    return is_repaired
+
+
+async def test_rewrite_waits_for_disk_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with serving(tmp_path, tick=0.01) as node:
+        await node.propose(put(b"k"), soon())
+        has_space = fail_to_record_log(monkeypatch, errno.ENOSPC)
+        delete_newest_segment(tmp_path)
+        await wait_until(lambda: "no space to rewrite the data" in node.disk_manager.no_space())
+        has_space.set()
+        await wait_until(lambda: "all data is on the disk again" in caplog.text)
+    async with serving(tmp_path) as node:
+        assert node.state_machine.keys == 1
+
+
+async def test_disk_error_during_rewrite_stops_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving(tmp_path, tick=0.01) as node:
+        fail_to_record_log(monkeypatch, errno.EIO)
+        delete_newest_segment(tmp_path)
+        failure = await node.failed()
+    assert failure.startswith("cannot rewrite the data: ")
+    assert os.strerror(errno.EIO) in failure
 
 
 async def test_node_fails_if_deletions_never_end(

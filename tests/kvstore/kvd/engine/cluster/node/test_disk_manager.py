@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -22,10 +23,11 @@ from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.cluster.node import recovery
-from kvstore.kvd.engine.cluster.node.disk_manager import DiskWorker
+from kvstore.kvd.engine.cluster.node.disk_manager import DiskManager, DiskWorker
 from kvstore.kvd.engine.cluster.node.node import Node
 from kvstore.kvd.engine.cluster.node.resource_monitor import ResourceLevel, ResourceMonitor
 from kvstore.kvd.engine.cluster.node.snapshotter import SnapshotWriteTask
+from kvstore.kvd.engine.cluster.replica.replica import Replica
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.memory import Memory
 from kvstore.kvd.mvcc.state_machine import StateMachine
@@ -233,6 +235,26 @@ async def test_burst_leaves_reserve_for_deletes(
     assert min(free_at_removals, default=room) > segment
 
 
+async def test_short_node_frees_all_compacted_versions_after_one_tick(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving(tmp_path) as node:
+        tick, state_machine = DiskManager.tick, node.state_machine
+        monkeypatch.setattr(Replica, "tick", lambda _: None)  # it collects versions, too
+        monkeypatch.setattr(DiskManager, "tick", lambda *_: None)
+        batches = batched((b"%d" % n for n in range(2000)), 100, strict=True)
+        puts = [node.propose(as_command(changes.put_all(keys)), soon()) for keys in batches]
+        await asyncio.gather(*puts)
+        await node.propose(as_command(changes.delete()), soon())
+        await node.propose(put(b"kept"), soon())
+        await node.propose(as_command(compact(state_machine.revision)), soon())
+        size = state_machine.data_bytes
+        monkeypatch.setattr(ResourceMonitor, "is_short", True)
+        tick(node.disk_manager, 0)
+        assert state_machine.data_bytes > size // 2, "one step has blocked the event loop"
+        await wait_until(lambda: state_machine.data_bytes < size // 100)
+
+
 @pytest.mark.slow
 async def test_large_values_do_not_exceed_kept_bytes(tmp_path: Path) -> None:
     """Use so few changes that the default revision limit does not apply."""
@@ -397,6 +419,31 @@ def test_alarm_message_matches_level() -> None:
     free[0] = 10 * SEGMENT
     space.check(0)
     assert space.alarm_message() == ""
+
+
+def test_low_memory_rejects_puts_and_then_deletes() -> None:
+    reserve = 8 << 20
+    free = [0]
+    space = ResourceMonitor(
+        NODE, SEGMENT, lambda: 1 << 40, available_memory=lambda: Memory(free[0], 4 * reserve)
+    )
+    for free[0], level in [
+        (reserve * 17 // 16, ResourceLevel.ENOUGH),
+        (reserve - 1, ResourceLevel.RESERVE),
+        (reserve // 4 - 1, ResourceLevel.NONE),
+        (reserve * 5 // 16, ResourceLevel.NONE),  # recovery needs an eighth of the reserve more
+        (reserve // 2, ResourceLevel.RESERVE),
+        (reserve * 17 // 16, ResourceLevel.RESERVE),
+        (2 * reserve, ResourceLevel.ENOUGH),
+    ]:
+        assert space.check(0) is level
+        assert is_accepted(space, DELETE) == (level is not ResourceLevel.NONE)
+        error = space.check_command(as_command(PUT), 100)
+        if level is ResourceLevel.ENOUGH:
+            assert (error, space.alarm_message()) == (None, "")
+        else:
+            assert f"memory is full: {free[0]} bytes are free, and {reserve} are kept" in str(error)
+            assert space.alarm_message() == f"{free[0]} bytes of memory are free for node {NODE}"
 
 
 def test_disk_without_inodes_counts_as_full() -> None:

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from time import monotonic
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -151,6 +151,15 @@ async def test_event_loop_writes_to_fast_disk(tmp_path: Path) -> None:
         await wait_until(lambda: log.completed == [0, 1, 2, 3, 4])
         assert log.vfs.synced_by == "log-writer"
     assert log.read_stored() == ([(n, 1) for n in range(1, 7)], raft.hard_state(1, 1, 3))
+
+
+async def test_event_loop_does_not_write_after_stop(tmp_path: Path) -> None:
+    async with open_log(tmp_path, quick_sync=60.0) as log:
+        await wait_until(lambda: not log.wal.wants_segment)
+        log.append(entries(1, 3))  # to be written in the next iteration
+        log.writer.stop()
+        await asyncio.sleep(0)
+        assert (log.completed, log.wal.last_index) == ([], 0)
 
 
 async def test_thread_writes_to_slow_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -364,6 +373,11 @@ def test_cpu_wait_is_measured() -> None:
     finally:
         os.sched_setaffinity(0, cores)
     assert min(waits) > 0
+
+
+def test_cpu_wait_is_zero_without_schedstat() -> None:
+    with patch("os.open", side_effect=FileNotFoundError):
+        assert cpu_wait_seconds() == 0.0
 
 
 async def test_appends_wait_until_log_is_rewritten(tmp_path: Path) -> None:

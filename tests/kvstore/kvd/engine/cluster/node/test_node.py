@@ -3,6 +3,7 @@
 import asyncio
 import errno
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -10,7 +11,10 @@ from kvstore._generated import kv
 from kvstore.kvd._generated import raft
 from kvstore.kvd.cache_writer import node_segment
 from kvstore.kvd.engine.cluster.node.disk_manager import DiskManager
+from kvstore.kvd.engine.cluster.node.large_reads import RangeScheduler
+from kvstore.kvd.engine.cluster.node.node import Node
 from kvstore.kvd.engine.cluster.node.recovery import InitialCluster
+from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.raft.messages import Message
 from kvstore.kvd.storage.directory import read_last_led_term
 from kvstore.kvd.storage.vfs import OsVfs
@@ -127,6 +131,20 @@ async def test_revision_that_no_node_has_is_rejected(tmp_path: Path) -> None:
         assert code == kv.KV_FUTURE_REVISION
 
 
+async def test_queued_read_that_is_cancelled_or_fails_does_not_affect_others() -> None:
+    scheduler, call = RangeScheduler(max_keys=1), read_call(soon(60))
+    abandoned, too_large = Mock(), Mock(side_effect=NodeError(kv.KV_TOO_LARGE, "too large"))
+    first, cancelled, failing, last = (
+        asyncio.create_task(scheduler.run(read, 1, call))
+        for read in (lambda: "first", abandoned, too_large, lambda: "last")
+    )
+    await asyncio.sleep(0)  # the first read spends the budget, so the others wait
+    cancelled.cancel()
+    assert await error_codes(failing) == (kv.KV_TOO_LARGE, kv.KV_EXECUTED_NO)
+    assert (await first, await last) == ("first", "last")
+    abandoned.assert_not_called()
+
+
 THREE_MEMBERS = InitialCluster(
     cluster_id=0x40DE,  # a node that starts removes the shared memory of any other with its ids
     initial_members=tuple(
@@ -176,3 +194,15 @@ async def test_follower_accepts_entry_larger_than_segment(tmp_path: Path) -> Non
         await wait_until(lambda: failed.done() or node.persisted_position() == (1, 4))
         assert not failed.done(), failed.result()
         failed.cancel()
+
+
+@pytest.mark.parametrize(
+    ("is_leader", "to", "code"),
+    [(False, 2, kv.KV_NOT_LEADER), (True, 4, kv.KV_INVALID), (True, 2, kv.KV_DEADLINE)],
+)
+async def test_failed_leadership_transfer_gives_reason(
+    tmp_path: Path, to: int, code: int, *, is_leader: bool
+) -> None:
+    async with serving(tmp_path, initial_cluster=THREE_MEMBERS) as node:
+        with patch.object(Node, "is_leader", is_leader):
+            assert (await error_codes(node.transfer_leadership(to, soon(0))))[0] == code

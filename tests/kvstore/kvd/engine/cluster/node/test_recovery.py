@@ -5,6 +5,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore._generated import kv
 from kvstore.kvd._generated import command as commands
@@ -58,11 +59,12 @@ def run_once(directory: Path, *changes: commands.command) -> int:
     return asyncio.run(run())
 
 
-def append_to_log(directory: Path, *entries: raft.entry) -> None:
+def append_to_log(directory: Path, *entries: raft.entry, is_committed: bool = False) -> None:
     """Append entries to the log of a new node, as another release might have written them."""
     cluster_id = run_once(directory)
     with reopen_log(directory / LOG_DIRECTORY, LogOwner(cluster_id, 1)) as wal:
-        wal.append(entries)
+        state = replace(wal.hard_state, commit=entries[-1].index) if is_committed else None
+        wal.append(entries, state)
 
 
 def make_entry(type_: int, command_version: int, data: bytes) -> raft.entry:
@@ -85,13 +87,25 @@ def make_entry(type_: int, command_version: int, data: bytes) -> raft.entry:
         (make_entry(raft.ENTRY_CONF_CHANGE, 0, b"none"), "entry 3 cannot be applied"),
     ],
 )
+@pytest.mark.parametrize("is_committed", [False, True])
 def test_unknown_entry_prevents_start(
-    tmp_path: Path, unknown_entry: raft.entry, message: str
+    tmp_path: Path, unknown_entry: raft.entry, message: str, *, is_committed: bool
 ) -> None:
-    append_to_log(tmp_path, unknown_entry)
+    append_to_log(tmp_path, unknown_entry, is_committed=is_committed)
     for _ in range(2):
         with pytest.raises(NodeUnavailableError, match=message):
             run_once(tmp_path)
+
+
+def test_snapshot_with_unknown_content_prevents_start(tmp_path: Path) -> None:
+    store = SnapshotStore(OsVfs(), tmp_path / "snapshots", LogOwner(run_once(tmp_path), 1))
+    writer = store.create(raft.snapshot_metadata(2, 2, members(1)))
+    writer.write(b"the format of another release")
+    writer.finish()
+    with pytest.raises(
+        NodeUnavailableError, match=r"snapshot: cannot be read .* start the release"
+    ):
+        recover(config(tmp_path))
 
 
 @pytest.mark.slow

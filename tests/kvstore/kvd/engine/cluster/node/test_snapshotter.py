@@ -1,9 +1,11 @@
 """Snapshots between two nodes, with simulated threads, disks and connections."""
 
+import errno
 import threading
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -175,6 +177,57 @@ def test_snapshot_damaged_on_disk_is_replaced(
     assert SimulatedNode(world, 1, leader.disk).state_machine.values == leader.state_machine.values
 
 
+def test_deleted_snapshot_fails_for_each_follower() -> None:
+    world, leader, _ = create_world(entry_count=100)
+    newest = leader.snapshots.newest
+    leader.disk.forget(newest.path)
+    for to in (2, 3):  # the Raft core emits both messages before it learns of the damage
+        leader.snapshots.send(announcement(1, to, newest.point))
+    finish(world)
+    assert sorted(leader.reports) == [FAILED, (3, True)]
+
+
+def test_damage_in_replaced_snapshot_keeps_newest() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    flip_bit(leader.disk, leader.snapshots.newest.path)
+    with patch.object(leader, "send") as delayed_send:
+        send(leader)
+        leader.apply(b"another")
+        leader.snapshots.make()
+        finish(world)
+    newest = leader.snapshots.newest
+    leader.send(*delayed_send.call_args.args)
+    finish(world)
+    assert (leader.reports, leader.snapshots.is_damaged) == ([FAILED], True)
+    assert leader.snapshots.newest is newest
+    deliver(world, leader, follower)
+
+
+def test_transfer_that_is_replaced_at_once_sends_nothing() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    with patch.object(leader, "send", wraps=leader.send) as sent:
+        send(leader)
+        deliver(world, leader, follower)
+    assert [call.args[1].data for call in sent.call_args_list].count(b"") == 1
+    assert leader.disk.open_files == 1
+
+
+def test_own_snapshot_does_not_replace_newer_received_one() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    follower.apply(leader.state_machine.values[0])
+    with patch.object(follower, "run") as delayed_run:
+        follower.snapshots.make()
+        finish(world)
+    deliver(world, leader, follower)
+    received = follower.snapshots.newest
+    for call in delayed_run.call_args_list:
+        follower.run(*call.args)
+    finish(world)
+    assert follower.snapshots.newest is received
+    assert follower.raft_log.sendable == received.point
+    assert [path for path in follower.disk.files() if path.suffix == ".snapshot"] == [received.path]
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_snapshot_is_sent_while_newer_one_replaces_it(seed: int) -> None:
     world, leader, follower = create_world(seed, entry_count=150)
@@ -267,6 +320,74 @@ def test_follower_without_space_rejects_snapshot() -> None:
     finish(world)
     follower.disk.capacity = None
     deliver(world, leader, follower)
+
+
+def receive_whole(
+    follower: SimulatedNode, leader: SimulatedNode, *, snapshot_id: int = 1
+) -> list[int]:
+    """Pass the leader's snapshot in one chunk. Return a list that gets the offset in the reply."""
+    newest, offsets = leader.snapshots.newest, []
+    data = leader.disk.files()[newest.path]
+    message = announcement(1, 2, newest.point)
+    chunk = raft.snapshot_chunk(1, message, snapshot_id, 0, len(data), data)
+    follower.snapshots.received.receive(chunk, lambda progress: offsets.append(progress.offset))
+    return offsets
+
+
+def test_complete_transfer_is_not_replaced() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    offsets = receive_whole(follower, leader)
+    assert receive_whole(follower, leader, snapshot_id=2) == [0]
+    finish(world)
+    assert offsets == [leader.snapshots.newest.size]
+    assert follower.snapshots.newest.point == leader.snapshots.newest.point
+
+
+def test_snapshot_of_impossible_size_is_ignored() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    total, replies = 2**64 - 1, []
+    chunk = raft.snapshot_chunk(
+        1, announcement(1, 2, leader.snapshots.newest.point), 1, 0, total, b"x"
+    )
+    follower.snapshots.received.receive(chunk, lambda progress: replies.append(progress.to_xdr()))
+    finish(world)
+    assert (len(replies), follower.received_messages) == (1, [])
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO], ids=errno.errorcode.get)
+def test_file_for_snapshot_cannot_be_created(code: int) -> None:
+    """Only a failing disk stops the follower."""
+    world, leader, follower = create_world(entry_count=100)
+    with patch.object(follower.disk, "create", side_effect=OSError(code, "on purpose")):
+        offsets = receive_whole(follower, leader)
+        finish(world)
+    assert offsets == [leader.snapshots.newest.size + 1]
+    if code == errno.EIO:
+        assert follower.failures == ["could not receive a snapshot: [Errno 5] on purpose"]
+    else:
+        deliver(world, leader, follower)
+
+
+def test_failure_of_replaced_transfer_does_not_abort_next_one() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    newest = leader.snapshots.newest
+    with patch.object(follower, "run") as delayed_run:
+        chunk = raft.snapshot_chunk(1, announcement(1, 2, newest.point), 9, 0, newest.size, b"")
+        follower.snapshots.received.receive(chunk, lambda _: None)
+    offsets = receive_whole(follower, leader)
+    _, on_opened = delayed_run.call_args.args
+    on_opened(None, FileNotFoundError())
+    finish(world)
+    assert offsets == [newest.size]
+
+
+def test_stopped_node_does_not_install_snapshot() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    receive_whole(follower, leader)
+    wait_until(world, lambda: any(path.suffix == ".snapshot" for path in follower.disk.files()))
+    follower.snapshots.received.close()  # before the event loop gets the worker's result
+    finish(world)
+    assert follower.received_messages == follower.failures == []
 
 
 def test_follower_confirms_snapshot_it_does_not_need() -> None:
@@ -375,6 +496,20 @@ def test_new_snapshot_replaces_ignored_ones() -> None:
     point = send(leader)
     finish(world)
     assert follower.raft_log.sendable == point
+
+
+def test_ignored_snapshot_is_dropped_once_log_has_caught_up() -> None:
+    world, leader, follower = create_world(entry_count=100)
+    follower.deliver = lambda message: None
+    point = send(leader)
+    finish(world)
+    for data in leader.state_machine.values[: point.index]:
+        follower.tick()
+        assert follower.snapshots.received.pending == point
+        follower.apply(data)
+    follower.tick()
+    assert follower.snapshots.received.pending is None
+    finish(world)
 
 
 def test_ignored_snapshot_does_not_compact_log() -> None:
