@@ -274,9 +274,6 @@ class MemberChannel:
         if not peer_cluster_id:
             self._set_problem(STILL_STARTING.message, is_rejected=True)
             return False
-        if peer_cluster_id != context.rules.cluster_id:
-            self._set_problem(f"it belongs to cluster {peer_cluster_id:016x}", is_rejected=True)
-            return False
         result = context.rules.check_hello(reply.hello, is_leader=context.local_node.is_leader)
         if result.code != raft.HELLO_OK:
             self._set_problem(result.message, is_rejected=True)

@@ -217,7 +217,7 @@ class Peers:
 
     def on_hello(self, hello: raft.hello) -> None:
         """Record the address of a member that has connected to this node, and connect to it."""
-        if hello.node not in self._addresses and len(self._addresses) >= raft.MEMBERS_MAX:
+        if not self._has_room_for(hello.node):
             return
         self._addresses[hello.node] = hello.address
         self._last_found[hello.node] = self._clock()
@@ -245,11 +245,14 @@ class Peers:
         if (
             node_id != self._rules.local_info.node
             and address != self.address(node_id)
-            and (node_id in self._members or len(self._addresses) < raft.MEMBERS_MAX)
+            and self._has_room_for(node_id)
         ):
             self._addresses[node_id] = address
             self.update()
             self._reconnect(node_id)
+
+    def _has_room_for(self, node_id: int) -> bool:
+        return node_id in self._members or len(self._addresses) < raft.MEMBERS_MAX
 
     def _reconnect(self, node_id: int) -> None:
         member = self._members.get(node_id)
@@ -419,8 +422,7 @@ class MemberInfoSync:
 
     def update_info(self, info: raft.member_info) -> None:
         """Record the contents of a member's hello."""
-        if not self._rules.is_removed(info.node):
-            self._infos[info.node] = info
+        self._infos[info.node] = info
 
     def sync(self) -> None:
         """If this node is the leader, update one member whose details in the log are stale."""

@@ -228,6 +228,14 @@ def test_silence_at_own_address_is_ignored_only_with_other_nodes() -> None:
     assert isinstance(decide(first, {**own, "a:1": status_of(twin, first)}), KeepWaiting)
 
 
+def test_two_peers_with_the_same_id_form_no_cluster() -> None:
+    first = rules(1)
+    second, twin = rules_with_peers(2, first), rules(2, directory_id=b"t" * 16)
+    decision = decide(first, {"a:1": status_of(second, first), "b:1": status_of(twin, first)})
+    assert isinstance(decision, KeepWaiting)
+    assert "b:1: another node has the same id, 2" in decision.reasons
+
+
 def test_late_node_forms_the_same_cluster() -> None:
     first, second = rules(1), rules(2)
     members = (first.local_info, second.local_info)
@@ -297,6 +305,11 @@ def abort_cases() -> dict[str, tuple[HandshakeRules, dict[str, PeerStatus], str]
             first,
             {"a:1": status_of(rules(2), first)._replace(node_id=3)},
             "a:1 is node 2, but --peers says it is node 3",
+        ),
+        "too many peers": (
+            first,
+            {f"a:{port + 1}": PeerStatus() for port in range(raft.MEMBERS_MAX)},
+            f"names {raft.MEMBERS_MAX + 1} nodes; a cluster has {raft.MEMBERS_MAX} at most",
         ),
     }
 

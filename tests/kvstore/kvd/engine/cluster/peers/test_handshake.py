@@ -9,12 +9,15 @@ import hmac
 import os
 import time
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 from msgspec import structs
 
+from kvstore._generated import kv
 from kvstore.cluster_key import (
     ClusterKeyError,
     default_key_file,
@@ -24,6 +27,7 @@ from kvstore.cluster_key import (
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.cluster.peers.connection import PeerConnection, PeerCredentials
 from kvstore.kvd.engine.cluster.peers.handshake import (
+    ACCEPTED,
     ClusterKeyMismatchError,
     HandshakeError,
     HandshakeRules,
@@ -31,10 +35,12 @@ from kvstore.kvd.engine.cluster.peers.handshake import (
     NodeMismatchError,
     Responder,
 )
+from kvstore.kvd.engine.cluster.peers.raft_service import is_unusable_address
+from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.mvcc.state_machine import StateMachine
 from kvstore.kvd.raft.messages import wrap
 from kvstore.kvd.storage.directory import NO_DIRECTORY_ID
-from rpcgen_py.runtime.errors import AuthError, AuthStat
+from rpcgen_py.runtime.errors import AuthError, AuthStat, RemoteSystemError
 from rpcgen_py.runtime.transport.client.connect import connect_async
 from rpcgen_py.runtime.wire.address import parse_address
 from tests.kvstore.cluster import python, run_in_threads
@@ -47,6 +53,7 @@ from tests.kvstore.kvd.engine.cluster.peers.fake_replicas import (
     U64,
     MemberPair,
     PeerNode,
+    info,
     message,
     wait_until,
 )
@@ -125,6 +132,20 @@ def test_proof_is_valid_once(
     proof = initiator.verify_responder(responder.reply_to_hello(caller_hello, called_hello))
     assert responder.verify_proof(proof) == caller_hello
     assert responder.verify_proof(proof) is None
+
+
+@given(KEYS, HELLOS, HELLOS, HELLOS)
+def test_new_hello_voids_result_of_previous_one(
+    key: bytes, caller_hello: raft.hello, called_hello: raft.hello, new_hello: raft.hello
+) -> None:
+    initiator, responder = Initiator(key, caller_hello, listener=called_hello), Responder(key)
+    proof = initiator.verify_responder(responder.reply_to_hello(caller_hello, called_hello))
+    assert responder.verify_proof(proof) == caller_hello
+    responder.reply_to_hello(new_hello, called_hello)  # while the node checks the first one
+    result = responder.sign_result(caller_hello, raft.HELLO_OK, "", called_hello)
+    assert responder.peer is None
+    with pytest.raises(HandshakeError):
+        initiator.verify_result(result)
 
 
 @given(KEYS, HELLOS, HELLOS)
@@ -349,6 +370,57 @@ async def test_unauthenticated_call_is_rejected(
     assert not second.replica.calls
 
 
+async def test_hello_over_udp_is_rejected(third: PeerNode) -> None:
+    address = await third.server.listen("udp://127.0.0.1:0")
+    hello = raft.RAFT_V2.RAFT_HELLO
+    async with await connect_async(f"udp://127.0.0.1:{address.port}") as caller:
+        with pytest.raises(AuthError):
+            await caller.call(hello, hello.pack_args(third.rules.hello()))
+
+
+async def test_removed_node_rejects_calls_of_members(members: MemberPair) -> None:
+    first, second = members
+    address = parse_address(f"localhost:{second.port}")
+    connection = await PeerConnection.open(address, PeerCredentials(KEY), seconds=60)
+    try:
+        await connection.handshake(first.rules.hello(), 2, listener=second.rules.hello())
+        second.service.leave()
+        for procedure, *arguments in (
+            (raft.RAFT_V2.RAFT_SNAPSHOT, raft.snapshot_chunk(1, ANNOUNCEMENT, 1, 0, 0, b"")),
+            (raft.RAFT_V2.RAFT_HEALTH_CHECK, raft.health_check(0, 0)),
+            (raft.RAFT_V2.RAFT_MEMBERSHIP,),
+        ):
+            with pytest.raises(RemoteSystemError):
+                await connection.call(procedure, 60, *arguments)
+    finally:
+        await connection.close()
+
+
+async def test_new_member_waits_if_leader_cannot_record_it(
+    members: MemberPair, third: PeerNode
+) -> None:
+    leader, _ = members
+    leader.members[3] = structs.replace(third.rules.local_info, directory_id=NO_DIRECTORY_ID)
+    leader.replica.is_leader = True
+    busy = NodeError(kv.KV_BUSY, "another change is pending")
+    address = parse_address(f"localhost:{leader.port}")
+    connection = await PeerConnection.open(address, PeerCredentials(KEY), seconds=60)
+    try:
+        with patch.object(leader.replica, "propose_conf_change", side_effect=busy):
+            reply = await connection.handshake(third.rules.hello())
+    finally:
+        await connection.close()
+    assert (reply.code, reply.message) == (raft.HELLO_WAIT, f"node 3 cannot join yet: {busy}")
+
+
+@pytest.mark.parametrize(
+    ("address", "is_unusable"), [("b:1", False), ("localhost:1", True), ("b:port", True)]
+)
+def test_remote_caller_must_advertise_usable_address(address: str, *, is_unusable: bool) -> None:
+    peer = SimpleNamespace(host="192.0.2.2", local_host="192.0.2.1")
+    assert is_unusable_address(address, peer) == is_unusable
+
+
 async def test_caller_from_another_cluster_is_rejected() -> None:
     first, second = await PeerNode(1).open(), await PeerNode(2).open()
     infos = first.rules.local_info, second.rules.local_info
@@ -376,6 +448,14 @@ def rules_of(cluster_id: int, *infos: raft.member_info) -> HandshakeRules:
     state.clusters = cluster_id, 5
     rules.join_cluster(cluster_id, lambda: members, lambda: state)
     return rules
+
+
+def test_lagging_node_accepts_member_that_has_joined() -> None:
+    """The entry with the caller's directory id has not reached this node yet."""
+    local_info, caller_info = info(1), info(2)
+    local_rules = rules_of(CLUSTER, info(2, NO_DIRECTORY_ID), local_info)
+    hello = rules_of(CLUSTER, local_info, caller_info).hello()
+    assert local_rules.check_hello(hello, is_leader=False) == ACCEPTED
 
 
 @pytest.mark.parametrize(
@@ -467,6 +547,17 @@ async def test_member_of_another_cluster_is_logged_once(
     assert "cluster 0000000000000008, but this node to cluster 0000000000000007" in line
     await second.open()
     second.join(CLUSTER, first.rules.local_info, second.rules.local_info)
+
+
+async def test_node_of_another_cluster_is_rejected_even_if_it_accepts(
+    members: MemberPair, third: PeerNode
+) -> None:
+    first, _ = members
+    first.members[3] = third.rules.local_info
+    third.rules.join_cluster(CLUSTER + 1, dict)
+    with patch.object(third.rules, "check_hello", return_value=ACCEPTED):
+        await wait_until(lambda: "belongs to cluster" in first.connections.problem(3))
+        assert first.connections.feature_level(3) is None
 
 
 async def test_impostor_gets_no_messages(members: MemberPair) -> None:

@@ -15,8 +15,8 @@ import pytest
 from msgspec import structs
 
 from kvstore.kvd._generated import raft
-from kvstore.kvd.engine.cluster.peers.connection import PeerConnection
-from kvstore.kvd.engine.cluster.peers.peers import ConnectionLog
+from kvstore.kvd.engine.cluster.peers.connection import PeerConnection, PeerCredentials
+from kvstore.kvd.engine.cluster.peers.peers import ConnectionLog, MemberInfoSync, Peers
 from kvstore.kvd.raft.messages import wrap
 from rpcgen_py.lowlevel import TurnScheduler
 from rpcgen_py.runtime.errors import AuthError, NotSentError, ReplyTimeout, RpcError
@@ -26,10 +26,14 @@ from tests.kvstore.kvd.engine.cluster.peers.fake_replicas import (
     ANNOUNCEMENT,
     CLUSTER,
     FORWARDED_PROGRAM,
+    KEY,
+    FakeReplica,
     MemberPair,
     PeerNode,
+    info,
     listening_nodes,
     message,
+    rules,
     wait_until,
 )
 
@@ -71,6 +75,38 @@ async def test_member_that_cannot_be_answered_is_not_active(members: MemberPair)
         await wait_until(lambda: "does not connect to this node" in first.connections.problem(2))
         assert second.connections.is_partitioned(1)
     await wait_until(lambda: second.connections.last_active(1) > disconnected_at)
+
+
+@pytest.mark.logs_traceback("LookupError: on purpose")
+async def test_member_reconnects_after_unexpected_error(caplog: pytest.LogCaptureFixture) -> None:
+    async with listening_nodes(1, 2) as nodes:
+        with patch.object(PeerConnection, "open", side_effect=LookupError("on purpose")):
+            for node in nodes:
+                node.join(CLUSTER, *(member.rules.local_info for member in nodes))
+            await wait_until(lambda: "node 2: unexpected error on the connection" in caplog.text)
+        await wait_until(lambda: nodes[0].is_connected_to(2))
+
+
+async def test_peers_can_stop_without_having_started() -> None:
+    """This happens if the node fails before it is ready."""
+    peers, tasks = Peers(rules(1), PeerCredentials(KEY), time.monotonic_ns), asyncio.all_tasks()
+    peers.attach(FakeReplica())
+    await peers.stop()
+    assert asyncio.all_tasks() == tasks
+
+
+async def test_limit_on_callers_does_not_apply_to_members(third: PeerNode) -> None:
+    """A node that lags accepts callers that are not in its log, but only so many."""
+    third.join(CLUSTER, third.rules.local_info, structs.replace(info(2), address=""))
+    hello, peers = structs.replace(third.rules.hello(), address=""), third.connections
+    last = 4 + raft.MEMBERS_MAX
+    for node_id in range(4, last + 1):
+        peers.on_hello(structs.replace(hello, node=node_id))
+    assert peers.problem(last - 1) != "it is not a member"
+    assert peers.problem(last) == "it is not a member"
+    async with listening_nodes(2) as (moved,):
+        peers.on_hello(moved.rules.hello())
+        assert peers.address(2) == moved.rules.local_info.address
 
 
 async def test_advertise_is_not_blamed_while_members_connect() -> None:
@@ -349,6 +385,20 @@ async def test_seed_that_reads_its_log_causes_no_warning(
     assert "--peers names" not in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("is_member", "advice"), [(False, "keep both directories"), (True, "after a restore or repair")]
+)
+async def test_seed_of_another_cluster_causes_warning(
+    third: PeerNode, caplog: pytest.LogCaptureFixture, advice: str, *, is_member: bool
+) -> None:
+    async with listening_nodes(4) as (seed,):
+        seed.rules.join_cluster(CLUSTER + 1, dict)
+        third.seeds = [seed.rules.local_info.address]
+        third.join(CLUSTER, third.rules.local_info, *[seed.rules.local_info] * is_member)
+        await wait_until(lambda: "--peers names node 4" in caplog.text)
+    assert advice in caplog.text
+
+
 async def test_unknown_members_are_found_through_seed(members: MemberPair, third: PeerNode) -> None:
     """Replace all known members while the third node is down, and give it a new address."""
     first, second = members
@@ -401,6 +451,36 @@ async def test_leader_updates_member_infos_in_log(members: MemberPair) -> None:
     await asyncio.sleep(0.15)  # three keepalive intervals
     assert len(first.replica.proposed_infos) == count
     assert not second.replica.proposed_infos  # its own list is correct
+
+
+def leader_info_sync(*infos: raft.member_info) -> tuple[MemberInfoSync, FakeReplica]:
+    """Return the parts of node 1, which leads a cluster with these other members."""
+    leader_rules, replica = rules(1), FakeReplica()
+    leader_rules.join_cluster(
+        CLUSTER, lambda: {member.node: member for member in (info(1), *infos)}
+    )
+    replica.is_leader = True
+    return MemberInfoSync(leader_rules, replica), replica
+
+
+async def test_directory_id_in_log_is_never_replaced() -> None:
+    info_sync, replica = leader_info_sync(info(2), info(3))
+    info_sync.update_info(info(2, directory_id=b"x" * 16))
+    info_sync.update_info(moved_info := info(3, port=8000))
+    info_sync.sync()
+    await wait_until(lambda: replica.proposed_infos)
+    assert replica.proposed_infos == [moved_info]
+
+
+async def test_stop_cancels_update_of_member_info() -> None:
+    info_sync, replica = leader_info_sync(info(2))
+    commit = asyncio.get_running_loop().create_future()
+    replica.propose_conf_change = propose = Mock(return_value=commit)
+    info_sync.update_info(info(2, port=8000))
+    info_sync.sync()
+    await wait_until(lambda: propose.called)
+    await info_sync.stop()
+    assert commit.cancelled()
 
 
 SECOND = 1_000_000_000
