@@ -105,7 +105,9 @@ class AdminSnapshots:
         if previous is not None and offset == previous.offset:
             return previous
         expected = 0 if previous is None else previous.offset + len(previous.data)
-        if offset != expected or (previous is not None and previous.last):
+        if previous is not None and previous.last:
+            raise NodeError(kv.KV_INVALID, f"the snapshot has ended at byte {expected}")
+        if offset != expected:
             text = f"the snapshot continues at byte {expected}, not {offset}"
             raise NodeError(kv.KV_INVALID, text)
         snapshot.is_reading = True

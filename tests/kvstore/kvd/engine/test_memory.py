@@ -47,3 +47,10 @@ def test_shares_follow_the_limit(group: Path) -> None:
 def test_host_memory_applies_without_limit(group: Path) -> None:
     (group / "memory.max").write_text("max\n")
     assert memory.available_memory().limit > 100 * MB
+
+
+def test_memory_is_unlimited_without_proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memory, "_MEMINFO", tmp_path / "missing")
+    monkeypatch.setattr(memory, "Path", lambda _: tmp_path / "missing")
+    assert memory.Share.HISTORY.size(256 * MB) == 256 * MB
+    assert memory.resident_bytes() == 0
