@@ -6,10 +6,13 @@ counts as not executed only if etcd returns it before it proposes the call, or i
 it. tests/kvstore/kvd/engine/etcd/test_errors.py lists those that our calls can get.
 """
 
+import logging
 from typing import Final
 
 from kvstore._generated import kv
 from kvstore.kvd.engine.errors import NodeError
+
+log = logging.getLogger(__name__)
 
 
 class MemberUnavailableError(NodeError):
@@ -108,3 +111,10 @@ def rejection(message: str, status: str = "") -> NodeError:
     code = kv.KV_TOO_LARGE if "larger than max" in text else kv.KV_FAILED  # gRPC, about a reply
     executed = kv.KV_EXECUTED_NO if status in _REJECTED_STATUSES else kv.KV_EXECUTED_UNKNOWN
     return NodeError(code, f"etcd: {text}", executed=executed)
+
+
+def unexpected_error(error: Exception) -> NodeError:
+    """Log a bug or a malformed reply, and return the error for the callers who wait."""
+    log.error("a call to etcd failed", exc_info=error)
+    text = f"internal error: {error!r}; see the node's log"
+    return NodeError(kv.KV_FAILED, text, executed=kv.KV_EXECUTED_UNKNOWN)

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from kvstore._generated import kv
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.engine.etcd.client import READ_TXN
+from kvstore.kvd.engine.etcd.errors import unexpected_error
 from kvstore.kvd.mvcc.command_results import RequestError
 
 MAX_JOINED: Final = 100
@@ -53,14 +54,18 @@ class JoinedGets:
             method = _LIMITED_TXN if len(keys) > 1 else READ_TXN
             try:
                 reply = await self._call(method, pb.TxnRequest(success=ranges), deadline)
+                responses = dict(zip(keys, reply.responses, strict=True))
             except RequestError as error:
                 if error.code == kv.KV_TOO_LARGE and len(keys) > 1:
                     self._pending[:0], max_gets = gets, len(gets) // 2
                     continue
                 for get in gets:
                     get.callback(error)
+            except Exception as error:  # noqa: BLE001 (the callers wait for a reply)
+                failure = unexpected_error(error)
+                for get in gets:
+                    get.callback(failure)
             else:
                 max_gets += max_gets < MAX_JOINED  # the next values may be smaller
-                responses = dict(zip(keys, reply.responses, strict=True))
                 for get in gets:
                     get.callback(responses[get.key].response_range)

@@ -6,6 +6,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from google.protobuf.message import DecodeError
 from msgspec.structs import replace
 
 from kvstore._generated import kv
@@ -21,10 +22,24 @@ from kvstore.kvd.engine.etcd.client import (
     EtcdClient,
     EtcdMethod,
 )
-from kvstore.kvd.engine.etcd.engine import EtcdEngine
+from kvstore.kvd.engine.etcd.engine import FIRST_PAGE_ITEMS, EtcdEngine
 from kvstore.kvd.engine.etcd.joined_gets import JoinedGet, JoinedGets
+from kvstore.kvd.engine.etcd.operations import EtcdOperations
 from kvstore.kvd.mvcc.command_results import CommandResult, LeaseKept, TxnDone
-from tests.kvstore.changes import as_command, compare, grant, keepalive, put, revoke, single, txn
+from tests.kvstore.changes import (
+    as_command,
+    compare,
+    grant,
+    increment,
+    keepalive,
+    put,
+    range_op,
+    revoke,
+    set_unix_time,
+    single,
+    txn,
+    watch_args,
+)
 from tests.kvstore.cluster import eventually
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, StartEtcd
 from tests.kvstore.kvd.engine.etcd.fake_client import FakeClient, response, soon
@@ -100,6 +115,96 @@ async def test_each_get_sees_revision_of_its_reply() -> None:
     for _ in replies:
         engine.start_get(PlainCall(), b"k", 1, lambda _: revisions.put_nowait(engine.revision))
     assert [await revisions.get() for _ in replies] == [9, 4]
+
+
+async def get(engine: EtcdEngine, key: bytes = b"k", revision: int = 0, **header: int) -> Any:
+    """Return the item or the error of a get. `header` has the fields of its header."""
+    result: asyncio.Future[Any] = asyncio.Future()
+    call = PlainCall(header=replace(PlainCall().header, **header), wait_deadline=soon())
+    engine.start_get(call, key, revision, result.set_result)
+    return await result
+
+
+async def hang(*_: object) -> None:
+    await asyncio.Event().wait()
+
+
+async def test_oversized_value_fails_only_its_own_get() -> None:
+    """Another program can store a value that does not fit into kv.x."""
+    values = bytes(kv.KV_VALUE_MAX + 1), b"v"
+    ranges = [{"response_range": {"kvs": [{"key": b"/kv/k", "value": v}]}} for v in values]
+    engine = new_engine(Mock(call=AsyncMock(return_value=pb.TxnResponse(responses=ranges))))
+    error, item = await asyncio.gather(get(engine, b"large"), get(engine, b"k"))
+    assert (error.code, item.value) == (kv.KV_TOO_LARGE, b"v")
+
+
+async def test_serializable_get_does_not_fail_at_lagging_member() -> None:
+    async def call(_method: object, request: pb.RangeRequest, _deadline: float) -> Any:
+        revision = 4 if request.serializable else 9
+        pair = {"key": request.key, "mod_revision": revision}
+        return pb.RangeResponse(header={"revision": revision}, kvs=[pair])
+
+    read = partial(get, new_engine(Mock(call=call)), consistency=kv.KV_SERIALIZABLE)
+    assert [(await read(min_revision=oldest)).mod_revision for oldest in (4, 5)] == [4, 9]
+    assert (await read(min_revision=10)).code == kv.KV_FUTURE_REVISION
+
+
+@pytest.mark.logs_traceback("DecodeError: on purpose")
+@pytest.mark.parametrize("revision", [0, 1], ids=["joined", "alone"])
+async def test_malformed_reply_fails_only_its_own_get(revision: int) -> None:
+    empty = pb.RangeResponse() if revision else pb.TxnResponse(responses=[{}])
+    engine = new_engine(Mock(call=AsyncMock(side_effect=[DecodeError("on purpose"), empty])))
+    error = await get(engine, revision=revision)
+    assert error.code == kv.KV_FAILED
+    assert error.message == "internal error: DecodeError('on purpose'); see the node's log"
+    assert await get(engine, revision=revision) is None
+
+
+async def test_internal_command_is_not_sent_to_etcd() -> None:
+    with pytest.raises(TypeError, match="clients cannot send"):
+        await new_engine(client=None).propose(as_command(set_unix_time(1)), soon())
+
+
+async def test_write_in_flight_has_unknown_result_after_stop() -> None:
+    engine, results = new_engine(Mock(call=hang)), list[Any]()
+    engine.start_change(as_command(put(b"k")), soon(), kv.KV_WAIT_QUORUM, results.append, None)
+    await asyncio.sleep(0)
+    await engine.stop()
+    (error,) = results
+    assert (error.code, error.executed) == (kv.KV_UNAVAILABLE, kv.KV_EXECUTED_UNKNOWN)
+
+
+async def test_queued_increment_is_busy_at_its_deadline() -> None:
+    engine, command = new_engine(Mock(call=hang)), as_command(increment(b"k"))
+    engine.start_change(command, soon(), kv.KV_WAIT_QUORUM, lambda _: None, None)
+    await asyncio.sleep(0)
+    with pytest.raises(NodeError, match="queued behind") as caught:
+        await engine.propose(command, soon(0))
+    assert (caught.value.code, caught.value.executed) == (kv.KV_BUSY, kv.KV_EXECUTED_NO)
+    await engine.stop()
+
+
+async def test_page_size_of_abandoned_range_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.kvd.engine.etcd.engine.MAX_UNFINISHED_RANGES", 1)
+    replies = [pb.RangeResponse(kvs=[{"key": b"/kv/%d" % n}], more=True) for n in range(4)]
+    call = AsyncMock(side_effect=replies)
+    read = partial(new_engine(Mock(call=call)).range, PlainCall())
+    old, new = [await read(range_op()) for _ in range(2)]
+    await read(range_op(page=new.next))
+    assert call.call_args.args[1].limit > FIRST_PAGE_ITEMS
+    await read(range_op(page=old.next))
+    assert call.call_args.args[1].limit == FIRST_PAGE_ITEMS
+
+
+async def test_hash_fails_if_members_differ() -> None:
+    client = Mock(
+        endpoints=("a:1", "b:1"),
+        status=AsyncMock(return_value=pb.StatusResponse(header={"revision": 7})),
+        is_status_denied=False,
+        call=AsyncMock(side_effect=[pb.HashKVResponse(hash=1), pb.HashKVResponse(hash=2)]),
+    )
+    with pytest.raises(NodeError, match="different data at revision 7"):
+        await EtcdOperations(client, "/kv/").hash(Mock(arg=Mock(revision=0), wait_deadline=soon()))
 
 
 async def test_late_or_empty_reply_does_not_replace_policy() -> None:
@@ -178,25 +283,56 @@ async def test_joined_gets_read_each_key_once() -> None:
     assert [reply.kvs[0].key for reply in replies] == [b"a", b"b", b"a"]
 
 
+class EmptyEtcd(FakeClient):
+    """A client with which an engine can start."""
+
+    is_status_denied = False
+
+    async def call(self, method: EtcdMethod[Any], *_: object) -> Any:
+        return method.reply(header=pb.ResponseHeader())
+
+    async def status(self, _deadline: float) -> pb.StatusResponse:
+        return pb.StatusResponse()
+
+    async def metrics(self, _deadline: float) -> dict[str, str]:
+        return {}
+
+    check = hang
+
+
+async def test_new_policy_applies_before_events(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The watch of the policy is behind, and must not delay a revocation."""
+    event = pb.Event(kv={"key": b"/kv/k", "mod_revision": 1})
+    client = EmptyEtcd(response(0, created=True), response(1, event))
+    stream, seen = client.stream, asyncio.Queue[Any]()
+
+    def stream_only_keys(method: object, request: pb.WatchRequest, more: Any = None) -> Any:
+        return stream(method, request, more) if more else FakeClient().stream(method, request)
+
+    async def read_policy(_method: object, request: pb.RangeRequest, _deadline: float) -> Any:
+        return pb.RangeResponse(kvs=[{"key": request.key, "value": b"new", "mod_revision": 1}])
+
+    monkeypatch.setattr(client, "stream", stream_only_keys)
+    engine = EtcdEngine(client, "/kv/", EngineConfig(node_id=1, cache_size=0), address="")
+    engine.watch_policy(seen.put_nowait)
+    await engine.start()
+    try:
+        monkeypatch.setattr(client, "call", read_policy)
+        engine.start_watch(watch_args(), kv.kv_watch_position(1, 0), seen.put_nowait)
+        policy, reply = await seen.get(), await seen.get()
+        assert (policy.value, [event.item.key for event in reply.events]) == (b"new", [b"k"])
+    finally:
+        await engine.stop()
+
+
 async def test_canceled_policy_watch_is_reopened(monkeypatch: pytest.MonkeyPatch) -> None:
     is_reopened = asyncio.Event()
 
-    class CancelingClient(FakeClient):
+    class CancelingClient(EmptyEtcd):
         async def call(self, method: EtcdMethod[Any], *_: object) -> Any:
             if len(self.requests) > 1:
                 is_reopened.set()
-            return method.reply(header=pb.ResponseHeader())
-
-        is_status_denied = False
-
-        async def status(self, _deadline: float) -> pb.StatusResponse:
-            return pb.StatusResponse()
-
-        async def metrics(self, _deadline: float) -> dict[str, str]:
-            return {}
-
-        async def check(self) -> None:
-            await asyncio.Event().wait()
+            return await super().call(method)
 
     monkeypatch.setattr("kvstore.kvd.engine.etcd.engine.CHECK_INTERVAL", 0.0)
     client = CancelingClient(response(4, created=True), response(9, canceled=True))

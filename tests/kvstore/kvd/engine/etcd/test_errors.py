@@ -6,6 +6,7 @@ The others belong to calls that kvd never makes: those that change members, user
 from collections.abc import Callable
 from typing import Any
 
+import pyqwest
 import pytest
 
 from kvstore._generated import kv
@@ -13,6 +14,7 @@ from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.etcd import EtcdOptions
 from kvstore.kvd.engine.etcd.client import PUT, RANGE, STATUS, EtcdClient, EtcdMethod
+from kvstore.kvd.engine.etcd.connections import Connector
 from kvstore.kvd.engine.etcd.errors import rejection
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
 
@@ -186,3 +188,21 @@ async def test_learner_does_not_pass_health_check(
     problem = "etcd at learner is only a learner"
     expected = pb.StatusResponse(leader=1) if "voter" in endpoints else problem
     assert await EtcdClient(EtcdOptions(endpoints=endpoints)).check() == expected
+
+
+@pytest.mark.parametrize(
+    ("status", "reason"), [(200, "ended before the reply did"), (502, "HTTP status 502 without")]
+)
+async def test_reply_without_grpc_status_is_no_success(
+    monkeypatch: pytest.MonkeyPatch, status: int, reason: str
+) -> None:
+    """A proxy in front of etcd may have passed the write on."""
+
+    class Proxy:
+        async def execute(self, _request: pyqwest.Request) -> pyqwest.Response:
+            return pyqwest.Response(status=status, content=bytes(5))  # an empty message
+
+    monkeypatch.setattr(Connector, "new_transport", lambda *_: Proxy())
+    with pytest.raises(NodeError, match=reason) as caught:
+        await EtcdClient(EtcdOptions(endpoints=("a:1",))).call(PUT, pb.PutRequest(), soon())
+    assert (caught.value.code, caught.value.executed) == (kv.KV_NO_QUORUM, kv.KV_EXECUTED_UNKNOWN)

@@ -3,11 +3,12 @@
 import random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from kvstore.kvd._generated import etcd_pb2 as pb
-from kvstore.kvd.engine.etcd.change_feed import ChangeFeed, Scope
+from kvstore.kvd.engine.etcd.change_feed import Change, ChangeFeed, Scope
 from kvstore.kvd.engine.etcd.hot_keys import EtcdHotKeys
 from kvstore.kvd.engine.etcd.key_space import KeySpace
 from tests.kvstore.hotcache.in_memory_cache import SimulatedSegment
@@ -49,3 +50,22 @@ def test_hints_never_change_a_result(seed: int) -> None:
                 hits += 1
     segment.sweep()
     assert hits > 500
+
+
+def test_similar_key_of_other_program_is_not_cached() -> None:
+    """The feed also has the keys from /kv0 to /kv~, and /kv2k ends like /kv/k."""
+    segment: Any = SimulatedSegment(random.Random(0).randrange)  # noqa: S311 (reproducible)
+    feed = ChangeFeed(Mock(), Scope(b"/kv/", b"/kv\x7f", prev_kv=False), first=1)
+    hot_keys, reader = EtcdHotKeys(segment, Mock(feed=feed), "/kv/"), segment.reader(lambda: 1)
+    hot_keys.apply([])
+    segment.publisher.tick(1)
+    values = []
+    for key in b"/kv/k", b"/kv2k":
+        segment.publisher.cache.put_many([(b"\0k", None)])
+        assert reader.read_serializable(b"k") is not None
+        event = pb.Event(kv={"key": key, "value": b"v"})
+        hot_keys.apply([Change(1, key, event, size=0, converted={})])
+        hit = reader.read_serializable(b"k")
+        values.append(hit and hit.item and hit.item.value)
+    segment.sweep()
+    assert values == [b"v", None]

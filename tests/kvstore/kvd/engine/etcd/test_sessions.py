@@ -5,6 +5,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,9 +15,11 @@ from kvstore._generated import kv
 from kvstore.item import LEASE_OF_KEYS
 from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.config import EngineConfig
+from kvstore.kvd.engine.errors import NodeError
 from kvstore.kvd.engine.etcd import sessions
 from kvstore.kvd.engine.etcd.client import RANGE, EtcdClient
 from kvstore.kvd.engine.etcd.engine import EtcdEngine
+from kvstore.kvd.engine.etcd.errors import MemberUnavailableError, rejection
 from kvstore.kvd.mvcc.command_results import (
     CommandResult,
     DeleteDone,
@@ -142,6 +145,22 @@ async def test_failed_change_does_not_succeed_later(etcd: EtcdCluster) -> None:
     assert await session.send(change, 1) == kv.KV_LEASE_UNKNOWN
     await outcome(session.engines[0], as_command(changes.grant(7)))
     assert await session.send(change, 1) == kv.KV_LEASE_UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [("request timed out", kv.KV_NO_QUORUM), ("database space exceeded", kv.KV_NO_SPACE)],
+)
+async def test_increment_stays_uncertain_if_no_receipt_can_be_read(message: str, code: int) -> None:
+    """The failed read was not executed, but that says nothing about the write."""
+    counter = pb.RangeResponse(header={"revision": 1})
+    no_leader = MemberUnavailableError("no leader", may_have_executed=False)
+    client = Mock(call=AsyncMock(side_effect=[counter, rejection(message), no_leader]))
+    engine = EtcdEngine(client, "/kv/", EngineConfig(node_id=1), address="")
+    command = as_command(changes.increment(b"k"), session=1, session_opened=0, sequence=1)
+    with pytest.raises(NodeError, match=message) as caught:
+        await engine.propose(command, soon())
+    assert (caught.value.code, caught.value.executed) == (code, kv.KV_EXECUTED_UNKNOWN)
 
 
 async def test_repetition_after_compaction_is_not_executed(etcd: EtcdCluster) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -97,6 +98,12 @@ async def test_racing_nodes_agree_on_the_id(etcd: EtcdCluster) -> None:
     assert set(ids) == {await Tenancy(client.call, "/kv/").identify(soon())}
 
 
+async def test_account_that_cannot_look_for_stores_starts(caplog: pytest.LogCaptureFixture) -> None:
+    call = AsyncMock(side_effect=rejection("etcdserver: permission denied"))
+    await Tenancy(call, "/kv/team/").claim_prefix()
+    assert caplog.messages == ["etcd's account cannot check whether /kv/team/ contains a store"]
+
+
 async def test_restricted_account_reports_what_it_cannot_do(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -143,3 +150,12 @@ async def test_only_unshared_etcd_is_compacted(
         await engine.propose(as_command(compact(0)), soon())
         with pytest.raises(NodeError, match="compacted"):
             await client.call(RANGE, old_state, soon())
+
+
+async def test_repeated_compaction_succeeds(etcd: EtcdCluster) -> None:
+    client = await etcd_with(etcd, "/kv/k /kv/k")
+    revision = (await client.status(soon())).header.revision
+    for _ in range(2):  # the retry goes to another node
+        engine = EtcdEngine(client, "/kv/", EngineConfig(node_id=1), address="")
+        await engine.propose(as_command(compact(revision)), soon())
+        assert engine.compacted_revision == revision

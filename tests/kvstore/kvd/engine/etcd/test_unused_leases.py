@@ -63,6 +63,39 @@ async def test_put_at_other_node_is_refused_or_kept(
         assert (errors, revoked.count) == ([], 1)
 
 
+async def test_lease_granted_again_during_check_is_kept(
+    etcd: EtcdCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is empty only because its first put is still to come."""
+    client, other_client = EtcdClient(etcd.options), EtcdClient(etcd.options)
+    engine, reused, unused = new_engine(client), LEASE_OF_KEYS + 40, LEASE_OF_KEYS + 41
+    for lease in reused, unused:
+        for change in grant(lease, 600_000), put(b"old", lease=lease), delete(single(b"old")):
+            await engine.propose(as_command(change), soon())
+    regrant, is_checked = [revoke(reused), grant(reused, 600_000)], asyncio.Event()
+
+    async def call(method: EtcdMethod[Any], request: Any, *arguments: Any) -> Any:
+        if request == pb.LeaseTimeToLiveRequest(ID=reused, keys=True):
+            pending, regrant[:] = regrant[:], []
+            for change in pending:
+                await engine.propose(as_command(change), soon())
+        reply = await other_client.call(method, request, *arguments)
+        if request == pb.LeaseRevokeRequest(ID=unused):
+            is_checked.set()
+        return reply
+
+    monkeypatch.setattr(client, "call", call)
+    monkeypatch.setattr(unused_leases, "STEP_TIMEOUT", 60.0)
+    await engine.start()
+    try:
+        await is_checked.wait()
+        assert not regrant
+        await engine.propose(as_command(put(b"new", lease=reused)), soon())
+    finally:
+        await engine.stop()
+    await engine.propose(as_command(revoke(reused)), soon())  # another test counts the leases
+
+
 async def test_lease_in_use_is_recognized_by_one_read(etcd: EtcdCluster) -> None:
     """A keys-only read of etcd 3.7 has no leases, unless it sorts by value."""
     client, lease = EtcdClient(etcd.options), LEASE_OF_KEYS + 50

@@ -497,6 +497,52 @@ async def test_watch_that_a_shared_feed_leaves_behind_misses_nothing() -> None:
             assert await read_keys(watches, 2, 3) == [b"2", b"3", b"4"]
 
 
+async def test_large_history_is_not_read_for_all_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second watch tries to catch up with a feed of all keys, and falls back to its own."""
+
+    class LargeHistory(History):
+        async def stream(self, method: Any, request: Any, more: Any = None) -> Any:
+            async for reply in super().stream(method, request, more):
+                if reply.events and method.is_limited:
+                    raise NodeError(kv.KV_TOO_LARGE, "")
+                yield reply
+
+    monkeypatch.setattr("kvstore.kvd.engine.etcd.watches.IDLE_TIMEOUT", 3600.0)
+    client = LargeHistory()
+    async with running(client) as watches:
+        for key in b"2", b"3":
+            ok = await poll(watches, 2, ranges=(single(key),))
+            assert [event.item.key for event in ok.events] == [key]
+    keys = [request.key for request in client.requests if request.start_revision == 2]
+    assert keys == [b"/kv/2", b"/kv/", b"/kv/3"]
+
+
+async def test_waiting_poll_does_not_skip_too_large_revision(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The shared feed drops the revision, so it cannot tell whose keys were in it."""
+    monkeypatch.setattr("kvstore.kvd.engine.etcd.change_feed.MAX_BYTES", 1000)
+    events, is_waiting = [put_event(b"%d" % n, 5) for n in range(5)], asyncio.Event()
+
+    class LargeRevision(FakeClient):
+        async def call(self, *_: object) -> Any:
+            return pb.TxnResponse(responses=[{"response_range": {"count": n}} for n in (0, 1)])
+
+        async def stream(self, _method: Any, _request: Any, more: Any = None) -> Any:
+            key = (await anext(more())).create_request.key
+            yield response(4, created=True)
+            await is_waiting.wait()
+            yield response(5, *(event for event in events if event.kv.key.startswith(key)))
+            await asyncio.Event().wait()
+
+    async with running(LargeRevision()) as watches:
+        await reach(watches, 4)
+        task = asyncio.create_task(poll(watches, 5, ranges=(single(b"3"),)))
+        await asyncio.sleep(0)
+        is_waiting.set()
+        assert [event.item.key for event in (await task).events] == [b"3"]
+
+
 async def test_etcd_fragments_what_grpc_cannot_send() -> None:
     class HugeHistory(History):
         async def stream(self, method: Any, request: Any, more: Any = None) -> Any:
