@@ -271,10 +271,7 @@ class Maintenance:
                 hashed_range,
                 partial(self._on_health_report, self._term, node_id, hashed_range),
             )
-        if local_id in members:
-            self._on_health_report(
-                self._term, local_id, hashed_range, self.health_check(hashed_range)
-            )
+        self._on_health_report(self._term, local_id, hashed_range, self.health_check(hashed_range))
 
     def _report_handshake_alarms(self, members: AbstractSet[int]) -> None:
         """Raise and clear the alarms for duplicate members, other clusters and diverged data."""

@@ -99,13 +99,13 @@ class ProposedChange(PendingRequest[Commit]):
     earlier_call: ProposedChange | None = None
 
     def attach_to(self, earlier: ProposedChange) -> None:
-        """Share the entry of an earlier request for the same change."""
+        """Share the entry of an earlier request for the same change.
+
+        This happens at most once, because a request that has an earlier call is then the first in
+        the queue for its change, which has no entry of this term.
+        """
         self.command, self.version, self.data = earlier.command, earlier.version, earlier.data
-        self.term = earlier.term
-        last = self
-        while last.earlier_call is not None:
-            last = last.earlier_call
-        last.earlier_call = earlier
+        self.term, self.earlier_call = earlier.term, earlier
 
     def respond(self, result: Commit | NodeError) -> None:
         """Send the response to all callers that are still waiting for this change."""
@@ -645,9 +645,8 @@ class ProposalQueue:
         indices = [
             index for index, change in self._in_log.items() if should_reject(index, change.term)
         ]
-        for logged in map(self._remove_logged, indices):
-            if logged is not None:
-                logged.respond(error)
+        for logged in filter(None, map(self._remove_logged, indices)):
+            logged.respond(error)
 
 
 def _request_id(change: ProposedChange) -> _RequestId:

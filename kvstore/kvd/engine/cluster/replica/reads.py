@@ -251,8 +251,7 @@ class ReadCoordinator:
 
     def _respond_to_more(self) -> None:
         self._is_responding = False
-        if self.reads.permitted:
-            self._respond(self.reads.take_permitted())
+        self._respond(self.reads.take_permitted())
 
     def on_leader_changed(self) -> None:
         """Give up the lease, and request read indexes from the new leader."""

@@ -11,7 +11,7 @@ from kvstore.kvd._generated import command as commands
 from kvstore.kvd._generated import raft
 from kvstore.kvd.engine.cluster.replica import maintenance
 from kvstore.kvd.engine.cluster.replica.compaction import Retention
-from kvstore.kvd.engine.cluster.replica.corruption import SLICE_NS, ContentHasher
+from kvstore.kvd.engine.cluster.replica.corruption import SLICE_NS, ContentHasher, CorruptionReport
 from kvstore.kvd.engine.cluster.replica.interfaces import HashedRange
 from kvstore.kvd.engine.cluster.replica.maintenance import (
     CONFIRM_NS,
@@ -167,6 +167,18 @@ def test_only_a_differing_member_raises_an_alarm() -> None:
     assert group.alarms() == [set(), set(), set()]
 
 
+def test_lagging_member_is_logged_without_an_alarm(caplog: pytest.LogCaptureFixture) -> None:
+    group, leader = MaintainedGroup.settled()
+    group.run(SECOND)
+    behind = frozenset({group.followers()[0].id})
+    compared = frozenset(group.nodes) - behind
+    report = CorruptionReport(HashedRange(7, 0), compared, frozenset(), behind, agreed=False)
+    group.maintenance[leader.id].update_alarms(report, group.nodes.keys())
+    group.run(SECOND)
+    assert f"node {min(behind)} was not compared: it is behind" in caplog.text
+    assert group.alarms() == [set()] * 3
+
+
 def test_hashing_takes_a_small_share_of_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """The data keeps changing and is compacted, and a hash takes 100 slices."""
     slices = 0
@@ -251,6 +263,17 @@ def test_unhealthy_leader_transfers_leadership(
     # An operator can still make it the leader.
     third.replica.transfer_leadership(unhealthy.id)
     group.wait_until(lambda: unhealthy.is_leader)
+
+
+def test_unhealthy_leader_transfers_only_over_a_working_link() -> None:
+    group, leader = MaintainedGroup.settled()
+    leader.problem = lambda _node: "the connection was lost"
+    make_unhealthy(group, "slow", leader.id)
+    group.run(TRANSFER_NS + CONFIRM_NS)
+    assert group.leader() is leader
+    del leader.problem
+    group.run(SECOND)
+    assert group.leader() in set(group.nodes.values()) - {leader}
 
 
 def test_stopping_leader_does_not_transfer_leadership() -> None:

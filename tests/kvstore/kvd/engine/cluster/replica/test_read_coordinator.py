@@ -1,6 +1,7 @@
 """Consistent reads: a reader never sees a state older than one already returned."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -184,6 +185,24 @@ def test_only_voter_permits_reads_at_once() -> None:
     leader = Group(1).settle()
     for consistency in (kv.KV_LINEARIZABLE, kv.KV_LEASE, kv.KV_SERIALIZABLE):
         assert leader.replica.read_coordinator.permit_now(consistency, max_age_ms=1) == NEWEST
+
+
+@pytest.mark.parametrize("consistency", [kv.KV_LINEARIZABLE, kv.KV_LEASE, kv.KV_SERIALIZABLE])
+def test_closed_replica_permits_no_reads(consistency: int) -> None:
+    group, leader = Group.settled(1)
+    leader.replica.close()
+    assert group.wait_for(group.read(leader, consistency)).code == kv.KV_UNAVAILABLE
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_closed_replica_caches_no_reads(is_closed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A read may have been permitted just before, but the shared memory is about to be unmapped."""
+    _, leader = Group.settled(1)
+    monkeypatch.setattr(type(leader.segment.publisher), "record_read", record_read := Mock())
+    if is_closed:
+        leader.replica.close()
+    leader.replica.read_coordinator.record_read(b"", b"k", None)
+    assert record_read.called is not is_closed
 
 
 def test_other_connections_do_not_wait_for_many_reads() -> None:

@@ -249,6 +249,47 @@ def test_reads_wait_while_a_snapshot_is_loaded() -> None:
     assert value(group, lagging.id, b"more") == b"value"
 
 
+def test_snapshot_that_loads_after_a_newer_one_is_ignored() -> None:
+    group, leader = Group.settled(3)
+    lagging, loading = group.followers()[0], list[Any]()
+    load, lagging.snapshots.load = lagging.snapshots.load, lambda *call: loading.append(call)
+    for count, text in enumerate((b"old", b"new"), 1):
+        group.cut_off(lagging.id)
+        for _ in range(50):
+            group.change(leader, put(b"k", text))
+        leader.compact()
+        group.heal()
+        group.wait_until(lambda count=count: len(loading) == count)
+        group.run(100 * MS)
+    (old_point, on_old_loaded), newer = loading
+    old_state = StateMachine.restore([lagging.disk.contents[old_point.index]])
+    load(*newer)
+    group.run(SECOND)
+    on_old_loaded(old_state)
+    assert (lagging.failure_reason, value(group, lagging.id, b"k")) == ("", b"new")
+
+
+def test_queued_change_of_disconnected_caller_is_dropped() -> None:
+    group, leader = Group.settled(3)
+    leader.replica.proposals.enqueue(put(b"abandoned"), group.now + SECOND, pytest.fail).cancel()
+    assert group.change(leader, put(b"k")).result == PutDone(2, None)
+    assert leader.find(b"abandoned") is None
+
+
+def test_rounds_do_not_nest() -> None:
+    group, leader = Group.settled(3)
+    replica, last_index = leader.replica, leader.core.last_index
+
+    def propose() -> None:
+        group.propose(leader, put(b"k"))
+        replica.run()
+        assert leader.core.last_index == last_index
+
+    replica.run(propose)
+    assert not leader.failure_reason
+    assert leader.core.last_index > last_index
+
+
 def test_log_size_is_limited_while_applying_slowly() -> None:
     """Throttle a member to applying 50 changes a second while the leader commits hundreds."""
     limits = dict.fromkeys(("max_applying_bytes", "max_message_size", "max_inflight_bytes"), 10_000)
@@ -640,6 +681,16 @@ def test_cache_hides_a_key_before_its_commit_is_revealed(
     group.release_disks()
     group.wait_until(lambda: hits)
     assert hits[0] is None
+
+
+def test_unreadable_entry_may_touch_any_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cache must hide all keys until applying the entry stops the node."""
+    group, leader = Group.settled(1)
+    monkeypatch.setattr(leader.core, "can_apply", lambda: False)
+    leader.replica.run(partial(leader.core.propose, [b"junk"], 1))
+    group.run(100 * MS)
+    index = leader.core.commit_index
+    assert list(leader.replica.proposals.touched_keys(index, index)) == [(index, b"", None)]
 
 
 def test_deposed_leader_hides_the_keys_of_entries_that_replace_its_own() -> None:
