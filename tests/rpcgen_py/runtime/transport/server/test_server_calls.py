@@ -276,6 +276,37 @@ def test_calls_repeated_over_new_connections(serving: Serving, is_replayed: bool
         assert len(service.seen) == (2 if is_replayed else 4)
 
 
+@pytest.mark.logs_traceback("LookupError")
+def test_error_is_replayed_over_new_connection(serving: Serving) -> None:
+    with serving(replay_across_connections=True) as (_, service, address):
+        for _ in range(2):
+            with raw_socket(address) as peer:
+                peer.sendall(request(FAIL, xid=7))
+                assert receive_call(peer) == accepted(SYSTEM_ERR, xid=7)
+        assert len(service.seen) == 1
+
+
+@on_concurrent_servers
+def test_stop_ends_call_and_its_waiting_duplicate(
+    serving: Serving, caplog: pytest.LogCaptureFixture
+) -> None:
+    call = request(HOLD, b"x", xid=7)
+    with (
+        serving(replay_across_connections=True) as (server, service, address),
+        raw_socket(address) as first,
+        raw_socket(address) as second,
+    ):
+        first.sendall(call)
+        wait_until(lambda: service.held == 1)
+        second.sendall(call + request(ECHO, b"after the duplicate", xid=8))
+        assert receive_xids(second, 1) == [8]
+        server.stop(grace=0)
+        assert wait_until_closed(first)
+        assert wait_until_closed(second)
+    assert service.seen == [b"x", b"after the duplicate"]
+    assert not [record for record in caplog.records if record.exc_info]
+
+
 @pytest.mark.timed
 def test_running_call_does_not_expire_from_reply_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     elapsed = 0.0
