@@ -1,5 +1,6 @@
 """etcd's API in JSON, compared with the responses of etcd 3.5."""
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -7,9 +8,13 @@ from typing import Any
 import pytest
 
 from kvstore._generated import kv
+from kvstore.kvd.service.kv_service import KvService
 from tests.kvstore.cluster import DENIALS, fetch, run_in_threads
+from tests.kvstore.kvd.api.etcd_compat.fake_api import serving_api
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiNode, Response, encode, post
+from tests.kvstore.kvd.api.http.client import exchange
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
+from tests.kvstore.kvd.service.fake_node import FakeNode
 from tests.support.environment.ports import free_ports
 
 pytestmark = pytest.mark.core
@@ -273,3 +278,36 @@ def test_stopping_node_ends_watches(node: ApiNode) -> None:
         assert DENIALS.sub("", errors) == ""  # other tests have used this node
         (last,) = messages
     assert last["error"]["message"] == "etcdserver: server stopped"
+
+
+async def post_alarm(**fields: Any) -> tuple[int, Any]:
+    """Call a node that has two alarms that etcd knows, and one that it doesn't."""
+    fake_node = FakeNode()
+    fake_node.state_machine.alarms = (
+        kv.kv_alarm(kv.KV_ALARM_NO_SPACE, node_id=2, message="full"),
+        kv.kv_alarm(kv.KV_ALARM_SLOW_DISK, node_id=2, message="slow"),
+        kv.kv_alarm(kv.KV_ALARM_CORRUPT, node_id=3, message="differs"),
+    )
+    head = "POST /v3/maintenance/alarm HTTP/1.1", "Connection: close"
+    async with serving_api(KvService(fake_node)) as server:
+        response = await exchange(server.port, *head, body=json.dumps(fields).encode())
+    return response.status, json.loads(response.body)
+
+
+NO_SPACE, CORRUPT = {"memberID": "2", "alarm": "NOSPACE"}, {"memberID": "3", "alarm": "CORRUPT"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "alarms"),
+    [("NONE", [NO_SPACE, CORRUPT]), ("NOSPACE", [NO_SPACE]), ("CORRUPT", [CORRUPT])],
+)
+async def test_alarms_of_requested_type_are_listed(kind: str, alarms: list[object]) -> None:
+    status, body = await post_alarm(action="GET", alarm=kind)
+    assert (status, body["alarms"]) == (200, alarms)
+
+
+@pytest.mark.parametrize("action", ["ACTIVATE", "DEACTIVATE"])
+async def test_alarms_cannot_be_changed(action: str) -> None:
+    status, body = await post_alarm(action=action, **NO_SPACE)
+    assert status == 501
+    assert body["message"] == "kvd: alarms clear themselves once their cause is fixed"
