@@ -1,7 +1,9 @@
 """The time, memory, calls and connections that the clients of an HTTP server share."""
 
 import asyncio
+import errno
 import gc
+import socket
 import ssl
 import time
 import tracemalloc
@@ -485,3 +487,21 @@ async def test_callers_leave_room_for_a_probe() -> None:
         assert await probe(server.port) == 200
         await callers[0].wait_closed()
         assert await is_served(callers[1])
+
+
+async def test_failed_accept_is_logged_and_retried_later(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    accept, attempts = socket.socket.accept, []
+
+    def fail_once(listener: socket.socket) -> object:
+        attempts.append(time.monotonic())
+        if len(attempts) == 1:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return accept(listener)
+
+    monkeypatch.setattr(socket.socket, "accept", fail_once)
+    async with serving(echo) as port:
+        assert await probe(port) == 200
+    assert f":{port}: [Errno {errno.EMFILE}] Too many open files" in caplog.text
+    assert attempts[1] - attempts[0] > 0.05  # an immediate retry would be a busy loop

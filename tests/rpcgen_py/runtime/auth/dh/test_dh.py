@@ -447,3 +447,9 @@ def test_random_credentials_are_rejected(
         server.accept(
             CALL + packed_auth(AUTH_DH, credential) + packed_auth(AUTH_DH, verifier), PEER
         )
+
+
+def test_session_needs_no_handshake(keys: PeerKeys) -> None:
+    session = AuthDh(keys.client, CALC).session()
+    assert list(session.establish()) == []
+    assert session.protection().nickname is None  # so the first call carries the full name
