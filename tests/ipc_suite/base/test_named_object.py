@@ -580,6 +580,15 @@ def test_unpickled_table_that_is_gone_fails_on_use(name: str, use: Callable[[Any
         use(unpickled)
 
 
+def test_unpickled_table_that_is_gone_can_be_logged(name: str) -> None:
+    with HashTable(name, persistent=False) as table:
+        pickled = pickle.dumps(table)
+    text = repr(pickle.loads(pickled))  # noqa: S301 (our own bytes)
+    assert text.startswith("<not opened: ")
+    assert name in text
+    assert "its data is gone" in text
+
+
 def test_shared_name_has_one_owner(name: str) -> None:
     """Check it without other users, since the owner is only a part of the name."""
     owner = os.getuid() + 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import select
 import socket
@@ -10,12 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ipc_suite.channels.asynchronous import receive_async
+from ipc_suite.channels.interface import MessageChannel
 from ipc_suite.channels.transports import connect, listen
 from ipc_suite.errors import ClosedError, IpcTimeout
 from tests.support.environment.ipc_packages import needs_posix_ipc
 
 if TYPE_CHECKING:
-    from ipc_suite.channels.interface import MessageChannel, MessageServer
+    from ipc_suite.channels.interface import MessageServer
 
 pytestmark = pytest.mark.core
 
@@ -73,3 +76,25 @@ def test_part_of_message_does_not_keep_descriptor_readable(transport: str, name:
             channel.receive(0)
         assert not is_readable(channel)
     assert channel.fileno() == -1
+
+
+async def test_own_channel_without_descriptor_is_polled() -> None:
+    class Loopback(MessageChannel):
+        def __init__(self) -> None:
+            self.messages: list[Any] = []
+
+        def send(self, message: str | bytes, timeout: float | None = None) -> None:
+            self.messages.append(message)
+
+        def receive(self, timeout: float | None = None) -> Any:
+            if not self.messages:
+                raise IpcTimeout("timed out")
+            return self.messages.pop(0)
+
+        def close(self) -> None:
+            pass
+
+    with Loopback() as channel:
+        assert channel.fileno() == -1
+        asyncio.get_running_loop().call_soon(channel.send, b"late")
+        assert await receive_async(channel) == b"late"

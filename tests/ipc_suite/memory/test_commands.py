@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -29,6 +30,19 @@ def test_ring_command_loses_no_message() -> None:
     assert all(0 < row["latency_average"] <= row["latency_p99"] * 100 for row in rows)
     too_large = run("ring", "--buffer-size=64", "--msg-size=64")
     assert too_large.returncode == 2
+
+
+def test_ring_command_prints_table() -> None:
+    process = run("ring", "--iterations=1000", "--msg-size=1000")
+    assert (process.stderr, process.returncode) == ("", 0)
+    titles, *rows = (re.split(r"  +", line.strip()) for line in process.stdout.splitlines())
+    assert titles[:5] == ["MECHANISM", "MESSAGES", "WRONG", "MESSAGES/S", "MB/S"]
+    assert [row[0] for row in rows] == ["ring", "pipe", "unix socket"]
+    assert rows[0][1:3] == ["1,000", "0"]
+    for row in rows:
+        rate, megabytes, latency, p99 = (float(cell.replace(",", "")) for cell in row[3:])
+        assert megabytes == pytest.approx(rate / 1000, abs=0.06)
+        assert min(latency, p99) > 0
 
 
 def test_spsc_command_loses_no_item() -> None:
