@@ -53,6 +53,7 @@ ends with attempts that were certainly not executed, after one that may have bee
 _SETBACKS = (kv.KV_COMPACTED, kv.KV_LEASE_UNKNOWN)
 """Errors from which the client recovers with further calls. Some outages aim at those calls."""
 _MODULES_WITH_CLOCKS = (
+    "kvstore.kvd.access.",
     "kvstore.kvd.service.",
     "kvstore.kvd.engine.queues",
     async_driver.__name__,
