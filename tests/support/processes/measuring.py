@@ -1,4 +1,4 @@
-"""What coverage.py needs to measure processes that fork or get killed, for `make coverage`."""
+"""Coverage measurement in processes that fork or get killed, for `make coverage`."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ _SAVE_AND_DIE = 63
 
 
 def flush_before_forks() -> None:
-    """Keep each child from saving its parent's data again, which takes longer than most run."""
+    """Save before each fork, because every child would otherwise save its parent's data again."""
     if not IS_MEASURED:
         return
     coverage = sys.modules["coverage"]

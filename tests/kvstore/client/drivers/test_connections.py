@@ -1,4 +1,4 @@
-"""What the drivers do on a connection: waiting for a shared one, and logging in after a denial."""
+"""Tests of waiting for a shared connection, and of logging in after a denied call."""
 
 import asyncio
 from contextlib import closing, nullcontext
