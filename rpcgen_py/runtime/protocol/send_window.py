@@ -41,6 +41,11 @@ class Retransmission:
         self.interval = interval = interval * (1 + xid * 0.618034 % 1 / 10)
         self.sent_at, self.due_time = now, now + interval
 
+    @property
+    def has_resent(self) -> bool:
+        """True if the call has been sent more than once."""
+        return self.due_time > self.sent_at + self.interval
+
     def record_resend(self, now: float) -> None:
         """Double the interval after a retransmission."""
         self.interval *= 2

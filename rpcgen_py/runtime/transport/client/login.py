@@ -61,10 +61,15 @@ class Login:
         return procedure_for_call(procedure, args, protection, observation.call)
 
     def should_repeat(self, attempt: CallProcedure, error: AuthError) -> bool:
-        """Return whether to repeat a rejected call, as the server has forgotten the session."""
+        """Return whether to repeat a rejected call, as the server has forgotten the session.
+
+        After a retransmission, the server may have executed an earlier copy while it still knew the
+        session. Only the next call then gets a new one.
+        """
         if self._session is None or attempt.protection is None:
             return False
-        return self._session.should_repeat(attempt.protection, error.stat)
+        is_forgotten = self._session.should_repeat(attempt.protection, error.stat)
+        return is_forgotten and not error.was_retransmitted
 
     async def establish(self, waiter_class: type[Waiter], deadline: float) -> None:
         """Establish a session, unless another caller has done so. Raises `RpcError`."""
