@@ -16,7 +16,14 @@ from rpcgen_py.runtime.errors import ConnectError, ConnectionLostError, NotSentE
 from rpcgen_py.runtime.protocol.client_core import ClientCore
 from rpcgen_py.runtime.transport.server.listeners import Listener
 from rpcgen_py.runtime.transport.server.stream import ServerStreamBase
-from rpcgen_py.runtime.wire.goaway import GOAWAY_SIZE, is_requesting, pack_goaway
+from rpcgen_py.runtime.wire.goaway import (
+    GOAWAY_SIZE,
+    KEEPALIVE_XID,
+    NO_CALL,
+    is_requesting,
+    pack_goaway,
+    read_goaway,
+)
 from sunrpc_calc._generated.calc import CALC_V2, CALC_V2AsyncClient, operands
 from tests.rpcgen_py.runtime.transport import callbacks, harness
 from tests.rpcgen_py.runtime.transport.harness import (
@@ -38,12 +45,15 @@ from tests.rpcgen_py.runtime.transport.harness import (
 from tests.rpcgen_py.runtime.transport.service import (
     ECHO,
     HOLD,
+    PROGRAM,
     SILENT,
+    VERSION,
     AsyncService,
     echo_of,
     request,
 )
 from tests.rpcgen_py.runtime.transport.signing import Signing, SigningServer
+from tests.rpcgen_py.runtime.wire import messages
 
 GAP = "one-way calls may not have run"
 
@@ -54,6 +64,13 @@ def read_to_end(sock):
         while piece := sock.recv(65536):
             data += piece
     return data
+
+
+def last_xid_in_goaway(sock):
+    """Read until the connection ends, and return the xid that its GOAWAY names."""
+    goaway = read_to_end(sock)[-GOAWAY_SIZE:]
+    last_xid, _ = read_goaway(goaway, 0, len(goaway))
+    return last_xid
 
 
 @pytest.mark.parametrize(
@@ -316,6 +333,61 @@ def test_order_of_calls_survives_wrapping_xids(first_xid):
     goaway = pack_goaway(calls[1].xid.to_bytes(4), has_finished=False, is_final=False)
     core.receive(goaway, 4, len(goaway))
     assert [call.may_resend() for call in calls] == [False, False, True, True]
+
+
+def test_resent_call_counts_as_later_than_those_sent_before_it():
+    core = ClientCore(first_xid=1)
+    core.trusts_goaway = True
+    resent = core.start_call(ECHO, ECHO.pack_args(b""))
+    core.disconnect("the server has gone")
+    started = core.start_call(ECHO, ECHO.pack_args(b""))
+    core.prepare_resend(resent)
+    core.expect_reply(resent)
+    goaway = pack_goaway(resent.message[4:8], has_finished=False, is_final=False)
+    core.receive(goaway, 4, len(goaway))
+    assert not started.may_resend()
+
+
+@pytest.mark.parametrize("is_keepalive", [True, False])
+def test_goaway_names_the_last_call_that_is_no_keepalive(serving, is_keepalive):
+    """A client would resend every call whose xid seems to come after the one in GOAWAY.
+
+    An ordinary call can have the xid of keepalive calls by chance.
+    """
+    xid = int.from_bytes(KEEPALIVE_XID)
+    keepalive = messages.record(messages.call(PROGRAM, VERSION, 0, xid=xid))
+    with serving() as (server, _, address), raw_socket(address) as peer:
+        for call in request(ECHO, xid=0x6A7), keepalive if is_keepalive else request(ECHO, xid=xid):
+            peer.sendall(call)
+            receive_call(peer)
+        server.stop()
+        assert last_xid_in_goaway(peer) == (0x6A7 if is_keepalive else xid)
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_blocking_server_starts_no_call_that_goaway_has_refused(is_first, monkeypatch):
+    """The grace ends while the policy checks a call, which may share the turn of an earlier one."""
+
+    def policy(_identity, procedure):
+        if procedure.number == HOLD.number:
+            is_checking.set()
+            may_go_on.wait(STEP_TIMEOUT)
+        return True
+
+    monkeypatch.setattr(
+        "rpcgen_py.runtime.transport.server.blocking.stream._TURN_TIME", STEP_TIMEOUT
+    )
+    is_checking, may_go_on = threading.Event(), threading.Event()
+    earlier_call = b"" if is_first else request(ECHO, b"earlier", xid=0x6A7)
+    with harness.serving(policy=policy) as (server, service, address), raw_socket(address) as peer:
+        peer.sendall(earlier_call + request(HOLD, b"refused", xid=0x6A7 if is_first else 0x6A8))
+        assert is_checking.wait(STEP_TIMEOUT)
+        stopping = in_thread(lambda: server.stop(0))
+        last_xid = last_xid_in_goaway(peer)
+        may_go_on.set()
+        stopping.result(STEP_TIMEOUT)
+        wait_until(lambda: not server.connections)
+    assert (last_xid, service.seen) == ((NO_CALL, []) if is_first else (0x6A7, [b"earlier"]))
 
 
 @on_concurrent_servers

@@ -101,6 +101,17 @@ def test_client_moves_to_server_with_same_netname(keys: PeerKeys, connect: Conne
         assert [context.identity.principal for context in spare.contexts] == [ALICE]
 
 
+def test_client_retries_only_if_its_nickname_is_rejected(keys: PeerKeys) -> None:
+    session = AuthDh(keys.client, CALC).session()
+    session.nickname = 1
+    call = session.protection()
+    call.protect(bytes(24), b"")
+    assert {stat for stat in AuthStat if session.should_repeat(call, stat)} == {
+        AuthStat.AUTH_BADCRED,
+        AuthStat.AUTH_REJECTEDVERF,
+    }
+
+
 def test_server_reloads_key_file(
     tmp_path: Path, connect: Connecting, caplog: pytest.LogCaptureFixture
 ) -> None:

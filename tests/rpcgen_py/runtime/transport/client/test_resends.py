@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from rpcgen_py import TlsOptions, connect_async
-from rpcgen_py.errors import ConnectionLostError, RpcError
+from rpcgen_py.errors import ConnectionLostError, NotSentError, RpcError
 from rpcgen_py.runtime.transport.client.aio import link as async_link
 from rpcgen_py.runtime.transport.client.aio import protocol
 from rpcgen_py.runtime.transport.client.blocking import link
@@ -34,7 +34,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
     serving,
     wait_until,
 )
-from tests.rpcgen_py.runtime.transport.service import ECHO, echo_of
+from tests.rpcgen_py.runtime.transport.service import ECHO, HOLD, echo_of, request
 from tests.support.environment.certificates import authority
 
 SO_ATTACH_FILTER = 26
@@ -157,6 +157,45 @@ def test_retransmitted_call_is_not_resent(connect: Connecting, listener: socket.
         reset_at_close(sock)
         sock.close()
         assert_not_resent(future.result, listener)
+
+
+@pytest.mark.parametrize("listener", ["unix"], indirect=True)
+def test_unread_reply_to_a_callback_is_not_taken_for_the_call(
+    connect: Connecting, listener: socket.socket
+) -> None:
+    with connect(address_of(listener), timeout=20) as client:
+        with accepting(listener) as sock:
+            future = in_thread(lambda: invoke(client, ECHO, b"once"))
+            receive_call(sock)
+            sock.sendall(request(ECHO))
+            assert sock.recv(1, socket.MSG_PEEK)
+        assert_not_resent(future.result, listener)
+
+
+@pytest.mark.parametrize(
+    ("transport", "error"), [("tcp", NotSentError), ("tls", ConnectionLostError)]
+)
+def test_reset_proves_nothing_with_tls(
+    connect: Connecting,
+    transport: str,
+    error: type[RpcError],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """TCP claims that a running call is unread, as it would after a forged reset."""
+    for module in (link, protocol):
+        monkeypatch.setattr(module, "is_last_byte_unread", lambda *_: True)
+    monkeypatch.setattr(
+        "rpcgen_py.runtime.transport.server.stream.pack_goaway", lambda *_, **__: b""
+    )
+    with (
+        serving(listen_address(transport, tmp_path)) as (server, service, address),
+        connect(address, timeout=STEP_TIMEOUT) as client,
+    ):
+        future = in_thread(lambda: invoke(client, HOLD))
+        wait_until(lambda: service.held)
+        server.stop(0)
+        assert isinstance(future.exception(STEP_TIMEOUT), error)
 
 
 @pytest.mark.parametrize("loop", LOOPS)

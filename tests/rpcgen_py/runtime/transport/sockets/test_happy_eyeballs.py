@@ -12,11 +12,17 @@ from typing import Any
 
 import pytest
 
-from rpcgen_py.errors import ConnectError, NotSentError, ReplyTimeout
+from rpcgen_py.errors import ConnectError, ConnectionLostError, NotSentError, ReplyTimeout
 from rpcgen_py.runtime.transport.sockets.aio.streams import connect_stream
 from rpcgen_py.runtime.transport.sockets.happy_eyeballs import interleave_families
 from rpcgen_py.runtime.wire.address import parse_address
-from tests.rpcgen_py.runtime.transport.harness import Connecting, invoke, serving
+from tests.rpcgen_py.runtime.transport.harness import (
+    STEP_TIMEOUT,
+    Connecting,
+    invoke,
+    serving,
+    wait_until,
+)
 from tests.rpcgen_py.runtime.transport.service import ECHO
 from tests.support.environment.ports import free_ports
 
@@ -154,6 +160,33 @@ def test_udp_server_moves_to_other_address(
         with pytest.raises(ReplyTimeout):
             invoke(client, ECHO, b"x", timeout=0.2)
         assert invoke(client, ECHO, b"x") == b"x"
+
+
+def test_udp_call_is_not_retransmitted_to_another_address(
+    connect: Connecting, set_addresses: Callable[..., None]
+) -> None:
+    """The server at the old address may have executed it, and the new one cannot know that."""
+
+    def has_moved() -> bool:
+        with suppress(ReplyTimeout, NotSentError, ConnectionLostError):
+            invoke(client, ECHO, b"probe", timeout=0.05)
+        return bool(service.seen)
+
+    set_addresses("127.0.0.1")
+    (port,) = free_ports(1)
+    with (
+        black_hole("udp", "127.0.0.1", port) as hole,
+        serving(f"udp://127.0.0.3:{port}") as (_, service, _),
+        connect(f"udp://several.test:{port}", timeout=STEP_TIMEOUT) as client,
+    ):
+        pending = client.submit(ECHO, b"once")
+        hole.settimeout(STEP_TIMEOUT)
+        assert b"once" in hole.recv(1000)
+        set_addresses("127.0.0.3")
+        wait_until(has_moved)
+        with pytest.raises(ConnectionLostError, match="address has changed"):
+            pending.result()
+        assert b"once" not in service.seen
 
 
 @pytest.mark.parametrize("transport", ["tcp", "udp"])

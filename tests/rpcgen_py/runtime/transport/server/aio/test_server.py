@@ -414,6 +414,24 @@ def test_fast_path_handles_similar_calls(serving: Serving) -> None:
         assert service.seen == [b"first", b"declined", *[b""] * 36]
 
 
+@on_loops
+def test_goaway_names_a_call_on_the_fast_path(serving: Serving) -> None:
+    class FastPathService(AsyncService):
+        async def ECHO(self, arg: bytes, context: Any) -> bytes:
+            context.connection.fast_path = HeldEchoes(context.connection.header_of(context))
+            fast_paths.append(context.connection.fast_path)
+            return arg
+
+    fast_paths: list[HeldEchoes] = []
+    with serving(service=FastPathService()) as (server, _, address), raw_socket(address) as sock:
+        sock.sendall(request(ECHO, xid=0x6A7))  # this xid asks for GOAWAY
+        assert receive_xids(sock, 1) == [0x6A7]
+        sock.sendall(request(ECHO, xid=0x6A8))
+        wait_until(lambda: fast_paths[0].calls)
+        server.stop(0)
+        assert receive_xids(sock, 1) == [0x800006A8]
+
+
 class FaultyFlavor:
     """A custom authentication flavor that raises an unexpected error."""
 
