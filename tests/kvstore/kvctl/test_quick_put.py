@@ -82,6 +82,15 @@ def test_errors_are_those_of_client(
     assert outputs[0] == outputs[1]
 
 
+def test_write_is_in_doubt_if_client_fails_before_it_takes_over(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    node.faults.extend(["pass", "unknown_result"])
+    sent_calls = run_failing_shortcut(node.address, "put k v")
+    result = run_client(node.address, "--timeout=0.000001 put k v", sent_calls)
+    assert (result.returncode, count_writes(cluster)) == (3, 1)
+    assert "may have happened" in result.stderr
+
+
 @pytest.mark.parametrize(
     ("line", "procedure", "reply", "output"),
     [

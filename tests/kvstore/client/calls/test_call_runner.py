@@ -107,6 +107,19 @@ def test_unknown_result_without_session_is_not_retried(driver: FakeDriver, nodes
         assert result.may_have_executed
 
 
+@pytest.mark.parametrize(("first", "sessions"), [("unreachable", [1, 1, 0]), ("cut", [1, 1])])
+def test_write_leaves_its_session_only_if_no_attempt_is_in_doubt(
+    first: str, sessions: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A full etcd asks for a delete without a session, as it has no room for the receipt."""
+    error = errors.UnsupportedError("etcd is full")
+    error.reason = kv.KV_REASON_NO_RECEIPT
+    monkeypatch.setitem(CONNECTION_ERRORS, "no_receipt", lambda _: error)
+    driver = FakeDriver([first, "no_receipt"])
+    sent, _ = run_call(driver, driver.runner(2), put())
+    assert [request.header.session for request in sent] == sessions
+
+
 @given(drivers, st.sampled_from([put, keepalive]), st.integers(1, 4))
 def test_error_says_if_change_may_have_happened(
     driver: FakeDriver, make_call: Callable[[], StoreCall[Any]], nodes: int

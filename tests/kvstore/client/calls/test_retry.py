@@ -62,6 +62,25 @@ def test_next_call_avoids_node_that_lost_unrepeatable_write() -> None:
     assert next_address(make_plan(nodes, repeatable=False)) == B
 
 
+def test_write_stays_in_doubt_after_attempts_that_were_not_sent() -> None:
+    plan = make_plan(NodeSelector([A, B, C]), repeatable=True)
+    plan.record_error(errors.UnknownResultError("lost", may_have_executed=True), 0.0)
+    plan.record_error(errors.NodeUnreachableError("no connection"), 0.0)
+    with pytest.raises(errors.SessionExpiredError) as excinfo:
+        plan.record_error(errors.SessionExpiredError("forgotten"), 0.0)
+    assert excinfo.value.may_have_executed  # or else the write is sent in a new session
+
+
+def test_invalid_reply_of_a_discovered_member_leaves_a_write_in_doubt() -> None:
+    plan = RetryPlan(
+        NodeSelector([A]), 5.0, is_write=True, repeatable=False, random=lambda: 0.5, first_address=B
+    )
+    assert next_address(plan) == B
+    with pytest.raises(errors.UnknownResultError) as excinfo:
+        plan.record_error(errors.ProtocolError("not a reply", may_have_executed=True), 0.0)
+    assert excinfo.value.may_have_executed
+
+
 @pytest.mark.parametrize(
     "kind",
     [

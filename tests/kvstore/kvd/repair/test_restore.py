@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import kvstore
+from kvstore._generated import kv
 from kvstore.cluster_key import make_key
 from kvstore.errors import CompactedError, FutureRevisionError
 from kvstore.kvctl.base.exit_codes import ExitCode
@@ -134,6 +135,18 @@ def test_restored_directories_have_new_identity(snapshot_file: Path, tmp_path: P
     second_run = kvctl(*line)
     assert second_run.returncode == 1
     assert b"node-1: already exists" in second_run.stderr
+
+
+def test_restored_cluster_accepts_no_earlier_session(snapshot_file: Path, tmp_path: Path) -> None:
+    """The snapshot's results are dropped, so a retried write would be taken for a new one."""
+    line = "snapshot", "restore", str(snapshot_file), f"--dir={tmp_path}", "--members=1@localhost:1"
+    assert run_in_process(PROGRAM.run, *line).returncode == 0
+    directory, vfs = tmp_path / "node-1", OsVfs()
+    owner = stored_identity(vfs, directory / "wal")
+    newest = SnapshotStore(vfs, directory / SNAPSHOT_DIRECTORY, owner).newest()
+    retry = as_command(put(b"k"), session=1, session_opened=KEYS, sequence=1)
+    result = StateMachine.restore(newest.pieces()).known_result(retry)
+    assert getattr(result, "code", None) == kv.KV_SESSION_UNKNOWN
 
 
 def test_members_keep_ids_of_snapshot(tmp_path: Path) -> None:

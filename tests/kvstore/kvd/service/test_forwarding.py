@@ -12,7 +12,8 @@ from kvstore.kvd.service import forwarding
 from kvstore.kvd.service.forwarding import LeaderForwarder
 from kvstore.kvd.service.kv_service import KvService
 from kvstore.kvd.service.limits import Limit, reached_counts
-from rpcgen_py import RpcError
+from rpcgen_py import DeferredReply, RpcError
+from rpcgen_py.errors import RemoteSystemError
 from rpcgen_py.runtime.errors import ConnectionLostError, NotSentError, ReplyTimeout
 from tests.kvstore.changes import put_op, txn_op
 from tests.kvstore.cluster import eventually
@@ -105,6 +106,18 @@ async def test_invalid_reply_leaves_result_unknown(results: bytes) -> None:
     reply = await call_service(service, "KV_PUT")
     assert reply.result.code == kv.KV_FAILED
     assert reply.result.error.executed == kv.KV_EXECUTED_UNKNOWN
+
+
+async def test_leader_whose_service_fails_has_taken_the_call(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The follower would send a call again that was not taken, although it may be in the log."""
+    service, reply = KvService(FakeNode(1)), DeferredReply()
+    reply.set_exception(RemoteSystemError())
+    monkeypatch.setattr(KvService, "KV_PUT", lambda *_: reply)
+    packed = PROCEDURES["KV_PUT"].pack_args(arguments("KV_PUT"))
+    with pytest.raises(RemoteSystemError):
+        await forwarded_results(service, PUT_NUMBER, packed, 60_000)
 
 
 async def test_unsent_change_goes_to_next_leader() -> None:

@@ -147,6 +147,19 @@ async def test_failed_change_does_not_succeed_later(etcd: EtcdCluster) -> None:
     assert await session.send(change, 1) == kv.KV_LEASE_UNKNOWN
 
 
+async def test_retried_transaction_does_not_take_the_other_branch(etcd: EtcdCluster) -> None:
+    session = await open_session(etcd, "/branch/")
+    is_absent = changes.compare(single(b"flag"), kv.KV_TARGET_CREATE_REVISION)
+    change = txn(put_op(b"then"), compares=[is_absent], failure=[put_op(b"else")])
+    await outcome(session.engines[0], as_command(put(b"flag")))
+    result = await session.send(change, 1)
+    await outcome(session.engines[0], as_command(delete(single(b"flag"))))
+    assert await session.send(change, 1) == result
+    assert [(pair.key[-4:], pair.version) for pair in await read(etcd, b"/branch/")] == [
+        (b"else", 1)
+    ]
+
+
 @pytest.mark.parametrize(
     ("message", "code"),
     [("request timed out", kv.KV_NO_QUORUM), ("database space exceeded", kv.KV_NO_SPACE)],
