@@ -10,6 +10,7 @@ from weakref import ref
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from kvstore import errors
 from kvstore._generated import kv
@@ -118,6 +119,18 @@ def test_write_leaves_its_session_only_if_no_attempt_is_in_doubt(
     driver = FakeDriver([first, "no_receipt"])
     sent, _ = run_call(driver, driver.runner(2), put())
     assert [request.header.session for request in sent] == sessions
+
+
+def test_write_that_another_cluster_has_applied_is_not_retried() -> None:
+    """A concurrent call chooses the client's cluster while the write is under way."""
+    driver = FakeDriver([])
+    runner = driver.runner(2, exactly_once=False)
+    flow = runner.run(put(), TIMEOUT)
+    reply = driver.perform(next(flow))
+    run_call(driver, runner, get())
+    with pytest.raises(errors.WrongClusterError) as excinfo:
+        flow.send(replace(reply, header=replace(HEADER, cluster_id=HEADER.cluster_id + 1)))
+    assert excinfo.value.may_have_executed
 
 
 @given(drivers, st.sampled_from([put, keepalive]), st.integers(1, 4))
