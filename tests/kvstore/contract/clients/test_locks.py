@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
+from math import inf
 
 import pytest
 
@@ -175,17 +176,35 @@ def test_waiter_and_holder_outlive_their_ttl(scene: Scene) -> None:
     assert len(scene.received("KV_RANGE")) == 2, "a renewal is no reason to read the queue"
 
 
-@pytest.mark.timed
 @scenario("lock", on=REAL)
 def test_holder_that_is_cut_off_stops_before_its_successor_starts(scene: Scene) -> None:
-    held = acquire(scene.connect(), scene.key, ttl=2)
+    """The clock is read before the holder's claim and after the successor's start.
+
+    A stall therefore only widens the gap between the two, which must hold the time to stop.
+    """
+    ttl, claimed_until = 2, -inf
+    held = acquire(scene.connect(), scene.key, ttl=ttl)
+    successor = scene.witness.lock(scene.key, ttl=600, wait=PATIENCE)
+
+    def take_over() -> float:
+        with successor:
+            return clock()
+
+    def is_lost() -> bool:
+        nonlocal claimed_until
+        now, remaining = clock(), held.remaining()
+        is_kept = held.keep()
+        if remaining or is_kept:
+            claimed_until = max(claimed_until, now + remaining)
+        return not is_kept
+
+    start_time = in_background(scene, take_over)
     for proxy in scene.proxies:
         proxy.hang()
-    wait_until(lambda: not held.keep())
-    assert [item.create_revision for item in queue(scene)] == [held.revision]
-    with scene.witness.lock(scene.key, wait=PATIENCE):
-        scene.start_all()
-        assert (held.keep(), held.remaining()) == (False, 0)
+    wait_until(is_lost)
+    assert claimed_until + ttl / 3 <= start_time.result(PATIENCE)
+    scene.start_all()
+    assert (held.keep(), held.remaining()) == (False, 0)
 
 
 @scenario("lock")

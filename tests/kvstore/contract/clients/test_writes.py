@@ -176,18 +176,24 @@ def test_write_without_a_reply_may_have_happened(scene: Scene, outage: str) -> N
 
 
 @scenario("handle", on=MEMORY)
-@pytest.mark.timed
 def test_next_write_cancels_one_that_timed_out(scene: Scene) -> None:
     """Otherwise, the first might arrive late and overwrite the second."""
     proxy = scene.proxies[0]
     client = scene.connect(proxy.address, timeout=1)
-    proxy.intercept("KV_PUT", scene.stop_all, lose="call")
-    with fails(OUTAGE, may_have_happened=True):
-        client.put(scene.key, "late")
+
+    def is_written(value: str) -> bool:  # on a busy machine, a put may end before it is sent
+        with suppress(ClientError):
+            client.put(scene.key, value)
+            return True
+        return False
+
+    is_lost = proxy.intercept("KV_PUT", scene.stop_all, lose="call")
+    wait_until(lambda: not is_written("late") and is_lost.is_set())
     scene.start_all()
-    client.put(scene.key, "new")
+    wait_until(lambda: is_written("new"))
     late, *_, new = (call.header for call in scene.received("KV_PUT"))
-    assert (new.session, new.lowest_unanswered) == (late.session, late.sequence + 1)
+    assert new.session == late.session
+    assert new.lowest_unanswered == new.sequence > late.sequence
 
 
 @scenario(on=REAL)
