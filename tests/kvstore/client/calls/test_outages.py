@@ -170,25 +170,26 @@ def test_client_queues_again_after_lost_lease(cluster: Cluster, connect: Any) ->
         pending.result(60)
 
 
-@pytest.mark.timed
 def test_place_in_queue_survives_outage(cluster: Cluster) -> None:
     """Advance only the client's clock by an hour, since the cluster's stops during an outage."""
     driver = FlowDriver([cluster.servers.split(",")[0]], Settings())
     runner = driver.runner
     hours = 0.0
     runner.clock = lambda: time.monotonic() + 3600 * hours
-    candidate = Candidate("jobs", value="", keeper=LeaseKeeper(10.0, time_to_stop=TIME_TO_STOP))
+    candidate = Candidate("jobs", value="", keeper=LeaseKeeper(600.0, time_to_stop=TIME_TO_STOP))
     with kvstore.connect(cluster.servers) as other:
         with other.lock("jobs", ttl=600.0):
-            driver.drive(candidate.keeper.grant(runner, runner.deadline_in(5.0)))
-            assert not driver.drive(candidate.acquire(runner, timeout=5.0, deadline=runner.clock()))
+            driver.drive(candidate.keeper.grant(runner, runner.deadline_in(60.0)))
+            assert not driver.drive(
+                candidate.acquire(runner, timeout=60.0, deadline=runner.clock())
+            )
             revision = candidate.revision
             hours = 1.0
             # A waiting candidate assumes that its lease still exists.
             assert candidate.keeper.remaining(runner.clock())
-        assert driver.drive(candidate.acquire(runner, timeout=5.0, deadline=runner.clock()))
+        assert driver.drive(candidate.acquire(runner, timeout=60.0, deadline=runner.clock()))
         assert candidate.revision == revision
-        assert candidate.keeper.remaining(runner.clock()) > 5.0
+        assert candidate.keeper.remaining(runner.clock()) > 300.0
         hours = 2.0  # once the lock is held, the lease counts down
         assert not candidate.keeper.remaining(runner.clock())
     driver.close()

@@ -19,9 +19,12 @@ import pytest
 
 import kvstore
 from kvstore import errors
+from kvstore._generated import kv
 from kvstore.client.base.flow import Sleep
 from kvstore.client.base.settings import Settings
+from kvstore.client.calls import leases
 from kvstore.client.calls.call_runner import RequestSequence
+from kvstore.client.calls.leases import ABANDON_WAIT
 from kvstore.client.drivers import sync_driver
 from kvstore.client.drivers.async_driver import AsyncFlowDriver
 from rpcgen_py import Connection
@@ -29,6 +32,7 @@ from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.client.fake_driver import put
 from tests.kvstore.client.interruptions import CODE, IS_SOAK, ignore_dropped_interrupt, interrupt
 from tests.kvstore.cluster import Kvd, eventually, within
+from tests.kvstore.interrupting_relay import InterruptingRelay
 from tests.rpcgen_py.runtime.transport.harness import STEP_TIMEOUT, in_thread
 from tests.support.environment.ports import unconnectable_address
 from tests.support.processes.breakpoints import run_with_breakpoints
@@ -50,6 +54,12 @@ WAITING_CALLS: dict[str, Callable[[Any], object]] = {
     "campaign": lambda store: store.election("taken").campaign("me").__enter__(),
     "observe": lambda store: next(store.election("empty").observe()),
 }
+
+
+@pytest.fixture
+def default_abandon_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Undo `wait_for_revocations`, for a test in which a revocation cannot succeed."""
+    monkeypatch.setattr(leases, "ABANDON_WAIT", ABANDON_WAIT)
 
 
 @pytest.mark.slow
@@ -80,24 +90,31 @@ def test_close_ends_waiting_calls(
         assert store.get("absent") is None  # later calls reconnect
 
 
-@pytest.mark.timed
 @pytest.mark.parametrize("changes", [False, True])
 def test_close_ends_pending_call(kvd: Kvd, connect: Connect, changes: bool) -> None:
-    with connect(kvd.server, timeout=60.0) as store, ThreadPoolExecutor() as pool:
+    def hold_call() -> None:
+        is_sent.set()
+        is_over.wait(STEP_TIMEOUT)
+
+    is_sent, is_over = threading.Event(), threading.Event()
+    with (
+        InterruptingRelay(int(kvd.server.rpartition(":")[2]), kv.KV_V1.program) as relay,
+        connect(f"127.0.0.1:{relay.port}", timeout=60.0) as store,
+    ):
         store.put("first", "v")
-        with kvd.paused():
-            pending = pool.submit(store.put, "k", "v") if changes else pool.submit(store.get, "k")
-            time.sleep(0.1)  # give the call time to send its request
-            start_time = time.monotonic()
-            store.close()
-            error = pending.exception(60.0)
-            assert time.monotonic() - start_time < SOON
-        assert isinstance(error, errors.StoreClosedError)
-        assert error.may_have_executed == changes
-        assert isinstance(error, ConnectionError) != changes
+        relay.interrupt_call((kv.KV_V1.KV_PUT if changes else kv.KV_V1.KV_GET).number, hold_call)
+        pending = in_thread(lambda: store.put("k", "v") if changes else store.get("k"))
+        assert is_sent.wait(STEP_TIMEOUT)
+        start_time = time.monotonic()
+        store.close()
+        error = pending.exception(60.0)
+        is_over.set()
+        assert time.monotonic() - start_time < SOON
+    assert isinstance(error, errors.StoreClosedError)
+    assert error.may_have_executed == changes
+    assert isinstance(error, ConnectionError) != changes
 
 
-@pytest.mark.timed
 def test_close_ends_connection_attempt(connect: Connect) -> None:
     with (
         unconnectable_address() as address,
@@ -159,7 +176,7 @@ async def test_closing_watch_and_store_does_not_cancel_the_task(cluster: Cluster
     assert waiting.result() == ()
 
 
-@pytest.mark.timed
+@pytest.mark.usefixtures("default_abandon_wait")
 def test_close_ends_wait_for_lock_during_outage(kvd: Kvd, connect: Connect) -> None:
     with (
         kvstore.connect(kvd.server) as holder,
@@ -174,7 +191,6 @@ def test_close_ends_wait_for_lock_during_outage(kvd: Kvd, connect: Connect) -> N
         assert within(60.0, lambda: holder.count(prefix="__lock/outage~") == 1)
 
 
-@pytest.mark.timed
 def test_close_in_signal_handler_ends_wait_of_own_thread(kvd: Kvd) -> None:
     with kvstore.connect(kvd.server) as store:
         watch = store.watch("silent")
@@ -191,7 +207,6 @@ def test_close_in_signal_handler_ends_wait_of_own_thread(kvd: Kvd) -> None:
         assert time.monotonic() - start_time < SOON
 
 
-@pytest.mark.timed
 def test_closing_watch_ends_its_iteration(kvd: Kvd, connect: Connect) -> None:
     with connect(kvd.server) as store, ThreadPoolExecutor() as pool:
         for events in (store.watch("silent"), store.follow("silent"), store.follow("silent")):
@@ -464,9 +479,9 @@ OPERATIONS: dict[str, Callable[[kvstore.Store], object]] = {
 }
 
 
-@pytest.mark.timed
 @pytest.mark.filterwarnings("ignore:unclosed")  # a socket or connection with no owner yet
 @ignore_dropped_interrupt
+@pytest.mark.usefixtures("default_abandon_wait")
 # Python runs signal handlers when a function is called or returns. The test raises the exception at
 # every `step_size`-th such point; the slow variants use smaller steps, and `make soak` tries all.
 @pytest.mark.parametrize(
@@ -494,12 +509,13 @@ OPERATIONS: dict[str, Callable[[kvstore.Store], object]] = {
 def test_store_works_after_exception_at_any_moment(
     kvd: Kvd, operation: str, is_first: bool, step_size: int
 ) -> None:
-    with kvstore.connect(kvd.server) as other:
+    with kvstore.connect(kvd.server, timeout=30) as other:
         for step in count(step=step_size):
-            with kvstore.connect(kvd.server) as store:
+            with kvstore.connect(kvd.server, timeout=30) as store:
                 if not is_first:
                     store.put("before", "value")
-                with suppress(KeyboardInterrupt):
+                # A stall can outlast the short TTL.
+                with suppress(KeyboardInterrupt, errors.LeaseNotFoundError):
                     _, steps = run_with_breakpoints(
                         lambda store=store: OPERATIONS[operation](store),
                         {step: interrupt},
@@ -509,12 +525,12 @@ def test_store_works_after_exception_at_any_moment(
                     if step >= steps:
                         return
                     # Otherwise the exception was raised in a finalizer, and Python ignored it.
-                in_thread(lambda store=store: store.put("thread", "value", timeout=5)).result()
-                store.put("after", "value", timeout=5)
+                in_thread(lambda store=store: store.put("thread", "value", timeout=30)).result()
+                store.put("after", "value", timeout=30)
                 if operation == "update":
                     in_thread(lambda store=store: OPERATIONS[operation](store)).result()
                 if operation == "lock":
-                    with other.lock("name", wait=10 * TTL):
+                    with other.lock("name", wait=30):
                         pass
 
 

@@ -366,14 +366,13 @@ def test_waiting_promotion_is_passed_on_to_next_leader(
     assert called_operations == cluster.operations
 
 
-@pytest.mark.timed
 def test_unconfirmed_removal_says_to_keep_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         FakeMember, "propose_conf_change", AsyncMock(side_effect=unconfirmed_error())
     )
-    with serving(tmp_path) as cluster, Admin(cluster.addresses[0], key=KEY) as operator:
+    with serving(tmp_path) as cluster, Admin(cluster.addresses[0], key=KEY, timeout=60) as operator:
         cluster.leader.views[2] = member_view(2)
         with pytest.raises(errors.NoQuorumError, match=r"keep node 2.*may have happened") as raised:
             operator.remove_member(2)
@@ -409,26 +408,35 @@ def test_leadership_is_transferred(tmp_path: Path) -> None:
 
 
 @pytest.mark.timed
-@pytest.mark.parametrize(
-    ("failure", "error", "may_have_executed"),
-    [
-        (NotSentError("no"), errors.NoQuorumError, False),
-        (ConnectionLostError("reset"), errors.NoQuorumError, True),
-        (ReplyTimeout("late"), errors.DeadlineExceededError, True),
-    ],
-)
-def test_failed_forwarding_reports_possible_execution(
-    tmp_path: Path, failure: RpcError, error: type[errors.KvError], may_have_executed: bool
-) -> None:
+def test_change_that_cannot_be_forwarded_has_not_happened(tmp_path: Path) -> None:
     with serving(tmp_path) as cluster:
-        cluster.member_calls.error = failure
+        cluster.member_calls.error = NotSentError("no")
         with Admin(cluster.addresses[1], key=KEY, timeout=0.5) as operator:
-            with pytest.raises(error) as raised:
+            with pytest.raises(errors.NoQuorumError) as raised:
                 operator.add_member("localhost:9002")
-            assert raised.value.may_have_executed == may_have_executed
+            assert not raised.value.may_have_executed
             cluster.follower.leader = None
             with pytest.raises(errors.NoQuorumError, match="nothing was changed"):
                 operator.remove_member(2)
+
+
+@pytest.mark.parametrize(
+    ("failure", "error"),
+    [
+        (ConnectionLostError("reset"), errors.NoQuorumError),
+        (ReplyTimeout("late"), errors.DeadlineExceededError),
+    ],
+)
+def test_change_that_may_have_happened_goes_to_no_other_node(
+    tmp_path: Path, failure: RpcError, error: type[errors.KvError]
+) -> None:
+    with serving(tmp_path) as cluster:
+        cluster.member_calls.error = failure
+        servers = f"{cluster.addresses[1]},{cluster.addresses[0]}"
+        with Admin(servers, key=KEY, timeout=60) as operator, pytest.raises(error) as raised:
+            operator.add_member("localhost:9002")
+        assert raised.value.may_have_executed
+        assert len(cluster.leader.views) == 1
 
 
 @pytest.mark.timed
@@ -446,14 +454,6 @@ def test_client_tries_next_server_without_quorum(tmp_path: Path) -> None:
             pytest.raises(errors.NoQuorumError, match="nothing was changed"),
         ):
             operator.remove_member(2)
-        cluster.follower.leader = info(1)
-        cluster.member_calls.error = ReplyTimeout("late")
-        # The call may still be executed, so the client tries no other node.
-        with Admin(servers, key=KEY, timeout=2) as operator:
-            with pytest.raises(errors.DeadlineExceededError) as raised:
-                operator.remove_member(2)
-            assert raised.value.may_have_executed
-        assert len(cluster.leader.views) == 2
 
 
 @pytest.mark.timed

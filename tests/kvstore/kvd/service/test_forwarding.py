@@ -237,7 +237,6 @@ async def test_too_long_forwarded_call_is_rejected() -> None:
     assert leader.proposals == []
 
 
-@pytest.mark.timed
 async def test_silent_leader_is_abandoned_after_election() -> None:
     _, follower, member_calls, service = two_nodes()
 
@@ -245,8 +244,9 @@ async def test_silent_leader_is_abandoned_after_election() -> None:
     async with client_of(service) as client:
         args = arguments("KV_PUT", head=header(deadline_ms=60_000))
         pending = asyncio.ensure_future(client.KV_PUT(args))
+        await eventually(lambda: service.forwarder.pending)
         follower.unreachable = {1}
-        done, _ = await asyncio.wait([pending], timeout=0.3)
+        done, _ = await asyncio.wait([pending], timeout=5 * forwarding.CHECK_INTERVAL)
         assert not done  # the leader may only be slow
         follower.leader_id = 3
         reply = await pending

@@ -402,6 +402,7 @@ class GatedVfs(OsVfs):
     """The real file system, with errors and delays. Syncs of the log wait while `gate` is clear.
 
     `syncs` counts the completed syncs, and `synced_by` is the thread name of the most recent one.
+    `blocked_syncs` counts those that have found the gate closed.
 
     `write_error` and `sync_error` are errno numbers, or 0 for no error. Segments can still be
     preallocated, unless `prevents_new_segments` is True.
@@ -411,7 +412,7 @@ class GatedVfs(OsVfs):
         super().__init__()
         self.gate = threading.Event()
         self.gate.set()
-        self.syncs = 0
+        self.syncs = self.blocked_syncs = 0
         self.synced_by = ""
         self.write_error = 0
         self.prevents_new_segments = False
@@ -444,6 +445,7 @@ class _GatedFile:
 
     def sync(self) -> None:
         if self._path.suffix == ".wal":
+            self._vfs.blocked_syncs += not self._vfs.gate.is_set()
             self._vfs.gate.wait()
             if self._vfs.sync_error:
                 raise OSError(self._vfs.sync_error, os.strerror(self._vfs.sync_error))

@@ -324,7 +324,6 @@ async def test_connection_builds_few_large_responses_at_a_time() -> None:
         assert responses.count == MAX_LARGE_REQUESTS + 1
 
 
-@pytest.mark.timed
 async def test_large_bodies_and_large_responses_do_not_wait_for_each_other() -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
         request.quota.admit()
@@ -418,7 +417,6 @@ async def test_memory_is_free_once_it_is_not_charged(ending: str) -> None:
             assert memory_size() < MIB
 
 
-@pytest.mark.timed
 async def test_large_responses_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     async def handler(request: HttpRequest) -> HttpResponse:
         request.quota.admit()

@@ -87,7 +87,6 @@ async def fill(node: Node) -> None:
         await asyncio.gather(*puts)
 
 
-@pytest.mark.timed
 @pytest.mark.parametrize(
     "delete",
     [
@@ -115,7 +114,8 @@ async def test_running_node_replaces_deleted_files(
     (tmp_path / "directory-id").rename(directory / "directory-id")
     async with serving(directory, **SETTINGS) as node:
         await node.propose(put(b"last"), soon())
-        await asyncio.sleep(0.2)  # time for several checks, so that the node knows its files
+        for _ in range(20):  # several checks, so that the node knows its files, even after a stall
+            await asyncio.sleep(0.01)
         delete(directory)
         await wait_until(lambda: "all data is on the disk again" in caplog.text)
         await node.propose(put(b"later"), soon())

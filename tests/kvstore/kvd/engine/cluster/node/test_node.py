@@ -69,14 +69,13 @@ async def test_leader_records_its_term_if_it_stops_before_a_tick(
     assert read_last_led_term(OsVfs(), tmp_path) == term
 
 
-@pytest.mark.timed
 async def test_failed_sync_stops_node(tmp_path: Path) -> None:
     vfs = GatedVfs()
     async with serving(tmp_path, vfs) as node:
         await change(node, b"before")
         vfs.gate.clear()
         pending_change = change(node, b"x")
-        await asyncio.sleep(0.1)
+        await wait_until(lambda: vfs.blocked_syncs)
         queued_change = change(node, b"y")
         await asyncio.sleep(0.1)
         vfs.sync_error = errno.EIO
@@ -90,7 +89,6 @@ async def test_failed_sync_stops_node(tmp_path: Path) -> None:
         assert node.get(b"", b"before", revision=0) is not None
 
 
-@pytest.mark.timed
 async def test_full_disk_rejects_changes(tmp_path: Path) -> None:
     vfs = GatedVfs()
     async with serving(tmp_path, vfs) as node:
@@ -155,7 +153,6 @@ THREE_MEMBERS = InitialCluster(
 """The initial members of a cluster. The log begins with one entry per member."""
 
 
-@pytest.mark.timed
 async def test_persisted_position_excludes_unwritten_entries(tmp_path: Path) -> None:
     """Replace entries on disk with new ones, which a crash could still lose.
 
