@@ -274,7 +274,6 @@ ACTIONS: dict[str, Callable[[Connection, bytes], object]] = {
 }
 
 
-@pytest.mark.timed
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize(
     ("kind", "error"),
@@ -308,7 +307,7 @@ def test_client_survives_exception_at_any_step(
                 with suppress(ConnectionLostError):
                     invoke(client, ECHO)
             assert invoke(client, ECHO, b"%d" % step) == b"%d" % step
-            other_call = in_thread(lambda: invoke(client, ECHO, b"x", timeout=5))
+            other_call = in_thread(lambda: invoke(client, ECHO, b"x", timeout=STEP_TIMEOUT / 2))
             assert other_call.result(STEP_TIMEOUT) == b"x"
         in_thread(client.close).result(STEP_TIMEOUT)
 
@@ -546,7 +545,6 @@ def test_unread_one_way_calls_time_out(connect: Connecting) -> None:
         send_one_way_calls(client, 100)
 
 
-@pytest.mark.timed
 @on_asyncio_clients
 def test_partly_sent_calls_are_not_executed(connect: Connecting) -> None:
     def close_without_reading(sock: socket.socket) -> None:

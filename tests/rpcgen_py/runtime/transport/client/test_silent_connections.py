@@ -127,14 +127,13 @@ def test_number_of_old_connections_is_limited() -> None:
         wait_until(lambda: server.connections <= MAX_RETIRED_LINKS)
 
 
-@pytest.mark.timed
 def test_close_wakes_a_thread_on_an_old_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "WAKE_TIMEOUT", 2 * STEP_TIMEOUT)
     with serving() as (_, service, address), connect_blocking(address) as client:
         service.defer_replies()
         held = client.submit(HOLD, b"")
         with pytest.raises(ReplyTimeout):
-            invoke(client, HOLD, b"", timeout=0.01)
+            client.submit(HOLD, b"").result(0.01)
         invoke(client, ECHO, b"over the next connection")
         waiting = in_thread(lambda: held.result(2 * STEP_TIMEOUT))
         time.sleep(SHORT_TIMEOUT)
@@ -232,7 +231,6 @@ def test_hanging_server_is_abandoned(connect: Connecting) -> None:
         invoke(client, ECHO, b"x", STEP_TIMEOUT)
 
 
-@pytest.mark.timed
 def test_server_that_reads_nothing_is_abandoned(connect: Connecting) -> None:
     start = time.monotonic()
     with (

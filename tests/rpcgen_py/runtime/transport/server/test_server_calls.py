@@ -218,7 +218,6 @@ def receive_sorted_xids(sock: socket.socket, count: int) -> list[int]:
     return sorted(receive_xids(sock, count))
 
 
-@pytest.mark.timed
 @pytest.mark.parametrize(
     "serving", ["threads", "threads deferred", *CONCURRENT_SERVERS], indirect=True
 )
@@ -226,21 +225,23 @@ def receive_sorted_xids(sock: socket.socket, count: int) -> list[int]:
 def test_calls_repeated_while_running(serving: Serving, in_one_write: bool) -> None:
     calls = [request(HOLD, b"1", xid=1), request(ECHO, b"2", xid=2), request(HOLD, b"3", xid=3)]
     with serving() as (_, service, address), raw_socket(address) as sock:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for data in [b"".join(calls)] if in_one_write else calls:
             sock.sendall(data)
             wait_until(lambda: b"1" in service.seen)
-        time.sleep(RETRANSMIT_AFTER)
         sock.sendall(calls[0])
-        sock.sendall(calls[2] + calls[0])
-        time.sleep(RETRANSMIT_AFTER)
+        sock.sendall(calls[2] + calls[0] + request(ECHO, b"4", xid=4))
+        if isinstance(service, Service) and service.futures is None:
+            time.sleep(RETRANSMIT_AFTER)  # it looks for retransmissions only after a slow call
+        else:
+            wait_until(lambda: b"4" in service.seen)  # so it has read the retransmissions
         service.release_all()
-        assert receive_sorted_xids(sock, 3) == [1, 2, 3]
-        sock.sendall(request(ECHO, b"4", xid=4))
-        assert receive_sorted_xids(sock, 1) == [4]
-        assert sorted(service.seen) == [b"1", b"2", b"3", b"4"]
+        assert receive_sorted_xids(sock, 4) == [1, 2, 3, 4]
+        sock.sendall(request(ECHO, b"5", xid=5))
+        assert receive_sorted_xids(sock, 1) == [5]
+        assert sorted(service.seen) == [b"1", b"2", b"3", b"4", b"5"]
 
 
-@pytest.mark.timed
 @pytest.mark.parametrize("xids", [(1, 1, 1), (1, 2, 1)])
 def test_xid_can_be_reused_after_reply(serving: Serving, xids: tuple[int, ...]) -> None:
     """Use the same xid again after the reply, as simple clients do."""
@@ -307,7 +308,6 @@ def test_stop_ends_call_and_its_waiting_duplicate(
     assert not [record for record in caplog.records if record.exc_info]
 
 
-@pytest.mark.timed
 def test_running_call_does_not_expire_from_reply_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     elapsed = 0.0
     monkeypatch.setattr(hooked_server_core, "monotonic", lambda: time.monotonic() + elapsed)

@@ -343,7 +343,6 @@ def test_signal_during_call_ends_program(loop: str, place: str, signal_name: str
     assert subprocess.run(command, timeout=60, check=False).returncode == 7
 
 
-@pytest.mark.timed
 @on_loops
 def test_repeated_pending_call_runs_once(serving: Serving) -> None:
     class Silent(AsyncService):

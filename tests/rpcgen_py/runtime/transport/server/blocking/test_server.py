@@ -59,7 +59,6 @@ def test_asyncio_handler_is_rejected() -> None:
             server.add(Service())
 
 
-@pytest.mark.timed
 def test_busy_clients_do_not_starve_idle_one() -> None:
     """Share one worker between two busy clients and an occasional one."""
     with serving(max_workers=1) as (_, _, address), ExitStack() as stack:
@@ -73,7 +72,7 @@ def test_busy_clients_do_not_starve_idle_one() -> None:
 
         futures = [in_thread(lambda client=client: work(client)) for client in busy_clients]
         for _ in range(20):
-            assert invoke(idle_client, ECHO, b"x", timeout=10) == b"x"
+            assert invoke(idle_client, ECHO, b"x", timeout=STEP_TIMEOUT / 2) == b"x"
         stop.set()
         for future in futures:
             future.result(STEP_TIMEOUT)
@@ -117,21 +116,21 @@ def test_failed_future_is_an_error_reply() -> None:
         assert calls[2].result() == b"ok"
 
 
-@pytest.mark.timed
 def test_stop_does_not_wait_for_hanging_handler(caplog: pytest.LogCaptureFixture) -> None:
-    release = threading.Event()
+    is_running, release = threading.Event(), threading.Event()
 
     class HangingService(Service):
         def ECHO(self, arg: bytes, context: object) -> bytes:
-            release.wait(20)
+            is_running.set()
+            release.wait(STEP_TIMEOUT)
             return arg
 
     with serving(service=HangingService()) as (server, _, address), connect(address) as client:
         pending = client.submit(ECHO, b"")
-        time.sleep(0.1)
+        assert is_running.wait(STEP_TIMEOUT)
         start = time.monotonic()
         server.stop(grace=0.1)
-        assert time.monotonic() - start < 10
+        assert time.monotonic() - start < STEP_TIMEOUT / 2
         assert "did not return" in caplog.text
         with pytest.raises(ConnectionLostError):
             pending.result()
@@ -181,7 +180,6 @@ def test_stop_ends_all_threads() -> None:
     assert not server_threads()
 
 
-@pytest.mark.timed
 @pytest.mark.parametrize("deferred", [False, True])
 def test_health_check_works_while_handlers_are_busy(deferred: bool) -> None:
     with serving(max_workers=2) as (_, service, address), ExitStack() as stack:
@@ -190,7 +188,7 @@ def test_health_check_works_while_handlers_are_busy(deferred: bool) -> None:
         clients = [stack.enter_context(connect(address)) for _ in range(5)]
         pending = [client.submit(HOLD, b"") for client in clients]
         wait_until(lambda: service.held >= 2)
-        with connect(address, timeout=10) as client:
+        with connect(address, timeout=STEP_TIMEOUT / 2) as client:
             client.call(null_procedure(PROGRAM, VERSION), b"")
         service.release_all()
         assert [call.result() for call in pending] == [b""] * 5
