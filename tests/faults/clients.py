@@ -64,6 +64,28 @@ class Worker(threading.Thread):
         raise NotImplementedError
 
 
+class SteppingWorker(Worker):
+    """A worker that counts its successful `steps`, and collects each `KvError` in `errors`."""
+
+    def __init__(self, servers: str, name: str) -> None:
+        super().__init__(servers, name)
+        self.steps = 0
+        self.errors: list[KvError] = []
+
+
+def wait_for_steps(*workers: SteppingWorker) -> None:
+    """Wait until each worker has made a new step. One that is in progress does not count."""
+    goals = {worker: worker.steps + 2 for worker in workers}
+
+    def late_workers() -> dict[str, list[KvError]]:
+        return {worker.name: worker.errors for worker in workers if worker.steps < goals[worker]}
+
+    within(2 * TIMEOUT, lambda: any(worker.failures for worker in workers) or not late_workers())
+    failures = [failure for worker in workers for failure in worker.failures]
+    assert not failures, failures
+    assert not late_workers(), f"these clients make no progress: {late_workers()}"
+
+
 CONSISTENCIES: tuple[Consistency, ...] = ("linearizable", "lease")
 
 CALL_INTERVAL = 0.01

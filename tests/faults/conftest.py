@@ -1,10 +1,13 @@
-"""Clusters that the tests of one file share, on this host or on private hosts."""
+"""Clusters that the tests of one file share, on this host or on private hosts, and a C client."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.faults.network import RemoteCluster, remote_cluster
+from tests.interop.c_library import build_library
+from tests.interop.c_store import build_driver
 from tests.kvstore.conftest import cluster
 
 __all__ = ["cluster"]
@@ -22,3 +25,17 @@ def remote(shared_remote: RemoteCluster) -> Iterator[RemoteCluster]:
     """Yield the shared cluster, and heal its network after the test."""
     yield shared_remote
     shared_remote.network.heal()
+
+
+@pytest.fixture
+def c_driver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path | None]:
+    """Yield the program for a lock holder in C, or None if it can't be built here.
+
+    In that case the test runs without it, and is then also reported as skipped, with the reason.
+    """
+    try:
+        library = build_library(tmp_path_factory)
+    except pytest.skip.Exception:
+        yield None
+        raise
+    yield build_driver(library)

@@ -1,11 +1,20 @@
-"""Concurrent recording clients, and a check of all their results."""
+"""Concurrent clients, and a check of all their results.
+
+`Load` reads and writes keys. `counter_view_and_lock` adds the features that are built on them.
+"""
 
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Self
 
 import kvstore
-from tests.faults.clients import TIMEOUT, Recorder
+from kvstore.errors import KvError
+from tests.faults.clients import TIMEOUT, Recorder, wait_for_steps
+from tests.faults.counters import CounterClient, check_counter
+from tests.faults.lock_holders import CHolder, LockHolder, PythonHolder, check_tenures
+from tests.faults.views import ViewClient
 from tests.kvstore.cluster import Cluster, Server, kvctl, rotate_servers, within
 from tests.linearizability.checker import Call, check
 from tests.support.plugins.operation_counts import operation_counts
@@ -116,3 +125,46 @@ class Load:
         fast_gets = sum(counter["fast_gets"] for counter in counters)
         print(f"{fast_gets} of {gets} gets took the fast path")
         assert gets / 50 - 1 < fast_gets < max(gets, 1)
+
+
+@contextmanager
+def counter_view_and_lock(
+    servers: str, c_driver: Path | None, *, accepted: tuple[type[KvError], ...] = ()
+) -> Iterator[None]:
+    """Increment a counter, follow a view and compete for a lock. Check the results after the block.
+
+    One of the lock holders is in C, unless `c_driver` is None. All clients must make progress
+    before and after the block, so repair the faults inside it. No increment or transaction may
+    fail, except with an `accepted` error.
+    """
+    name = f"load-{next(LOAD_NUMBERS)}"
+    key, lock = f"{name}/counter", f"{name}/lock"
+    # One for each node, so that whichever fails may have an increment in flight.
+    counters = [
+        CounterClient(rotate_servers(number, servers), f"{key}/{number}", key)
+        for number in range(len(servers.split(",")))
+    ]
+    holders: list[LockHolder] = [
+        PythonHolder(rotate_servers(number, servers), f"{lock}/Python {number}", lock)
+        for number in (1, 2)
+    ]
+    if c_driver is not None:
+        holders.append(CHolder(c_driver, servers, f"{lock}/C", lock))
+    view = ViewClient(servers, f"{name}/view")
+    workers = [*holders, view, *counters]
+    with ExitStack() as stack:
+        for worker in workers:
+            stack.enter_context(worker)
+        wait_for_steps(*workers)
+        yield
+        wait_for_steps(*workers)
+    errors = [error for worker in workers for error in (*worker.failures, *worker.errors)]
+    unexpected_errors = [error for error in errors if not isinstance(error, accepted)]
+    assert not unexpected_errors, unexpected_errors
+    with kvstore.connect(servers, timeout=TIMEOUT) as store:
+        item = store.get(key)
+    assert item is not None, "the counter is lost"
+    check_counter(counters, int(item.value))
+    operation_counts["increments on real nodes"] += int(item.value)
+    operation_counts["reads of views on real nodes"] += view.verify()
+    operation_counts["fencing tokens on real nodes"] += check_tenures(holders)

@@ -17,7 +17,7 @@ import pytest
 import kvstore
 from kvstore.errors import KvError
 from rpcgen_py.errors import RpcError
-from tests.faults.load import Load, has_equal_data
+from tests.faults.load import Load, counter_view_and_lock, has_equal_data
 from tests.faults.network import CLIENT_HOST, RemoteCluster, remote_cluster
 from tests.faults.policies import changing_policy
 from tests.kvstore.cluster import within
@@ -164,22 +164,26 @@ class RandomFaults:
         return "the network is repaired"
 
 
-def test_random_faults_preserve_guarantees(tmp_path: Path) -> None:
+def test_random_faults_preserve_guarantees(tmp_path: Path, c_driver: Path | None) -> None:
     with remote_cluster(tmp_path) as cluster:
         faults = RandomFaults(SEED, cluster)
         for _ in range(max(1, SOAK // 20)):
             faults.log.clear()
             try:
-                run_round(faults, cluster)
+                run_round(faults, cluster, c_driver)
             except BaseException as error:
                 error.add_note(f"SUNRPC_KV_SEED={SEED}: " + "; ".join(faults.log))
                 raise
 
 
-def run_round(faults: RandomFaults, cluster: RemoteCluster) -> None:
+def run_round(faults: RandomFaults, cluster: RemoteCluster, c_driver: Path | None) -> None:
     """Run one round: inject some faults, repair them, and check the clients' results."""
     with kvstore.connect(cluster.servers, timeout=TIMEOUT) as store:
-        with changing_policy(cluster, faults.seed), Load(cluster.servers, clients=6) as load:
+        with (
+            changing_policy(cluster, faults.seed),
+            counter_view_and_lock(cluster.servers, c_driver),
+            Load(cluster.servers, clients=6) as load,
+        ):
             load.wait_for_progress()
             for _ in range(4):
                 load.use_new_keys()

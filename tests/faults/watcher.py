@@ -52,6 +52,7 @@ class Watcher(Worker):
 
         Every value that the `calls` have put or found must have exactly one event. Clients never
         put the same value again, so a second event means that a retried call was executed twice.
+        The keys of locks are exempt, because their puts are safe to repeat.
         """
         assert self.failures == []
         revision = 0
@@ -66,7 +67,11 @@ class Watcher(Worker):
             expected = 1 if before is None else before.key_version + 1
             assert item.key_version == expected, f"{item} came after {before}"
             current_items[item.key] = item
-        puts = Counter(event.item.value for event in self.events if event.kind == "put")
+        puts = Counter(
+            item.value
+            for kind, item, _ in self.events
+            if kind == "put" and not item.key.startswith(b"__lock/")
+        )
         repeated = [value for value, times in puts.items() if times > 1]
         assert not repeated, f"these were put more than once: {repeated}"
         missing = {value for call in calls for value in _values(call)} - puts.keys()

@@ -1,0 +1,59 @@
+"""Clients that increment one counter, and a check that each increment was applied exactly once."""
+
+import time
+from collections import Counter
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+import kvstore
+from kvstore.errors import KvError
+from tests.faults.clients import CALL_INTERVAL, TIMEOUT, SteppingWorker
+
+
+class Increment(NamedTuple):
+    """An acknowledged increment: its result, and when the call began and ended."""
+
+    count: int
+    start: float
+    end: float
+
+
+class CounterClient(SteppingWorker):
+    """A client that keeps calling `increment` on `key`."""
+
+    def __init__(self, servers: str, name: str, key: str) -> None:
+        super().__init__(servers, name)
+        self._key = key
+        self.increments: list[Increment] = []
+
+    def work(self) -> None:
+        with kvstore.connect(self._servers, timeout=TIMEOUT) as store:
+            while not self._stopped.wait(CALL_INTERVAL):
+                start = time.monotonic()
+                try:
+                    count = store.increment(self._key)
+                except KvError as error:
+                    self.errors.append(error)
+                else:
+                    self.increments.append(Increment(count, start, time.monotonic()))
+                    self.steps += 1
+
+
+def check_counter(clients: Sequence[CounterClient], final_count: int) -> None:
+    """Raise `AssertionError` if an increment was lost, applied twice, or got a wrong result.
+
+    A call that failed with an unknown outcome may have been applied, but only once.
+    """
+    increments = sorted(increment for client in clients for increment in client.increments)
+    results = Counter(increment.count for increment in increments)
+    duplicates = [count for count, calls in results.items() if calls > 1]
+    assert not duplicates, f"several increments returned {duplicates}"
+    unknown = sum(error.may_have_executed for client in clients for error in client.errors)
+    assert len(increments) <= final_count <= len(increments) + unknown, (
+        f"the counter is {final_count} after {len(increments)} acknowledged increments, and "
+        f"{unknown} with an unknown outcome"
+    )
+    assert all(1 <= count <= final_count for count in results), f"a result exceeds {final_count}"
+    for lower, higher in pairwise(increments):
+        assert lower.start <= higher.end, f"the counter went back from {higher} to {lower}"
