@@ -1,4 +1,4 @@
-"""A rolling upgrade under load from the real release 0.1.0, whose source comes from Git."""
+"""Rolling upgrades under load from real releases, whose source comes from Git."""
 
 import itertools
 import sys
@@ -10,29 +10,37 @@ import pytest
 
 import kvstore
 from kvstore.kvd.mvcc.log_commands import FEATURE_LEVEL_MAX
+from tests.faults.load import Load, counter_view_and_lock, has_equal_data
 from tests.kvstore.cluster import Cluster, kvctl, run, within
 from tests.recorded.versions import PROJECT
 from tests.support.environment.network_namespaces import command
 
 pytestmark = pytest.mark.slow
 
-RELEASE = "f61cb5d7d"
+RELEASES = {
+    "0.1.0": "f61cb5d7d",
+    "0.2.0": "3f12dc886",
+}
+"""The commit of each release, oldest first. Add a line after every release."""
+
 _START = (
     "import sys; sys.path[0] = sys.argv.pop(1); "
     "from kvstore.kvd.entry_point import kvd; sys.exit(kvd())"
 )
 
 
-@pytest.fixture
-def old_kvd(tmp_path):
-    """Return the command that runs the released kvd."""
+def released_cluster(tmp_path, commit):
+    """Return a cluster whose nodes will run the kvd of this commit."""
     archive, source = tmp_path / "release.tar", tmp_path / "release"
     packages = "_sunrpc_stdlib", "ipc_suite", "kvstore", "rpcgen_py"
-    if run("git", "-C", PROJECT, "archive", f"--output={archive}", RELEASE, *packages).returncode:
-        pytest.skip(f"needs the commit {RELEASE}")
+    if run("git", "-C", PROJECT, "archive", f"--output={archive}", commit, *packages).returncode:
+        pytest.skip(f"needs the commit {commit}")
     source.mkdir()
     run("tar", "-xf", archive, "-C", source).check_returncode()
-    return [sys.executable, "-c", _START, str(source)]
+    cluster = Cluster(tmp_path)
+    for node in cluster.nodes.values():
+        node.program = [sys.executable, "-c", _START, str(source)]
+    return cluster
 
 
 @contextmanager
@@ -62,17 +70,43 @@ def upgrade(node):
     node.start()
 
 
-def test_increment_is_refused_until_the_last_node_is_upgraded(old_kvd, tmp_path):
-    cluster = Cluster(tmp_path)
+def move_leader(cluster, leader):
+    """Make a node the leader. On a busy machine, another one may win the election, so retry."""
+
+    def is_moved():
+        kvctl("move-leader", str(leader), server=cluster.servers)
+        return cluster.leader() == leader
+
+    assert within(60, is_moved)
+
+
+def test_upgrade_from_last_release_interrupts_no_client(tmp_path):
+    *_, last_release = RELEASES.values()
+    cluster = released_cluster(tmp_path, last_release)
+    with cluster, kvstore.connect(cluster.servers, timeout=60) as store:
+        with counter_view_and_lock(cluster.servers, c_driver=None), Load(cluster.servers) as load:
+            load.wait_for_progress()
+            # A new node leads two old ones, then an old node leads two new ones until its turn.
+            for node, leader in (1, 1), (2, 3), (3, None):
+                load.use_new_keys()
+                upgrade(cluster.nodes[node])
+                if leader is not None:
+                    move_leader(cluster, leader)
+                load.wait_for_progress()
+        load.verify(store)
+        assert within(60, lambda: has_equal_data(cluster))
+        level = str(FEATURE_LEVEL_MAX)
+        assert within(60, lambda: cluster.nodes[1].properties()["feature_level"] == level)
+
+
+def test_increment_is_refused_until_the_last_node_is_upgraded(tmp_path):
+    cluster = released_cluster(tmp_path, RELEASES["0.1.0"])
     first, second, third = cluster.nodes.values()
-    for node in first, second, third:
-        node.program = old_kvd
     with cluster, under_load(cluster.servers):
         upgrade(first)
         upgrade(second)
         for leader in 3, 1:  # first the old node leads, then a new one
-            first.ctl("move-leader", str(leader))
-            assert within(60, lambda leader=leader: cluster.leader() == leader)
+            move_leader(cluster, leader)
             for servers in first.server, second.server, third.server, cluster.servers:
                 with (
                     kvstore.connect(servers, timeout=60) as store,
