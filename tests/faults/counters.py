@@ -8,7 +8,10 @@ from typing import NamedTuple
 
 import kvstore
 from kvstore.errors import KvError
-from tests.faults.clients import CALL_INTERVAL, TIMEOUT, SteppingWorker
+from tests.faults.clients import CALL_INTERVAL, TIMEOUT, SteppingWorker, wait_for_steps
+from tests.kvstore.cluster import within
+from tests.kvstore.contract.clients.proxy import Proxy
+from tests.support.environment.ports import free_ports
 
 
 class Increment(NamedTuple):
@@ -24,7 +27,7 @@ class CounterClient(SteppingWorker):
 
     def __init__(self, servers: str, name: str, key: str) -> None:
         super().__init__(servers, name)
-        self._key = key
+        self.key = key
         self.increments: list[Increment] = []
 
     def work(self) -> None:
@@ -32,12 +35,32 @@ class CounterClient(SteppingWorker):
             while not self._stopped.wait(CALL_INTERVAL):
                 start = time.monotonic()
                 try:
-                    count = store.increment(self._key)
+                    count = store.increment(self.key)
                 except KvError as error:
                     self.errors.append(error)
                 else:
                     self.increments.append(Increment(count, start, time.monotonic()))
                     self.steps += 1
+
+
+def increment_with_lost_reply(server: str, rival: CounterClient) -> CounterClient:
+    """Run a client that must retry an increment after `rival` has made others, and return it.
+
+    A crash causes such a retry only if it comes between a commit and its reply, which takes luck.
+    """
+
+    def wait_for_rival() -> None:
+        steps = rival.steps
+        within(TIMEOUT, lambda: rival.steps > steps + 1)
+
+    proxy = Proxy(f"127.0.0.1:{free_ports(1)[0]}", server, {})
+    try:
+        proxy.intercept("KV_INCREMENT", wait_for_rival, lose="reply")
+        with CounterClient(proxy.address, f"{rival.key}/retrying", rival.key) as client:
+            wait_for_steps(client)
+    finally:
+        proxy.stop()
+    return client
 
 
 def check_counter(clients: Sequence[CounterClient], final_count: int) -> None:

@@ -12,7 +12,7 @@ from typing import Self
 import kvstore
 from kvstore.errors import KvError
 from tests.faults.clients import TIMEOUT, Recorder, wait_for_steps
-from tests.faults.counters import CounterClient, check_counter
+from tests.faults.counters import CounterClient, check_counter, increment_with_lost_reply
 from tests.faults.lock_holders import CHolder, LockHolder, PythonHolder, check_tenures
 from tests.faults.views import ViewClient
 from tests.kvstore.cluster import Cluster, Server, kvctl, rotate_servers, within
@@ -155,10 +155,15 @@ def counter_view_and_lock(
     with ExitStack() as stack:
         for worker in workers:
             stack.enter_context(worker)
+        counters.append(increment_with_lost_reply(servers.partition(",")[0], rival=counters[-1]))
         wait_for_steps(*workers)
         yield
         wait_for_steps(*workers)
-    errors = [error for worker in workers for error in (*worker.failures, *worker.errors)]
+    errors = [
+        error
+        for worker in (*holders, view, *counters)
+        for error in (*worker.failures, *worker.errors)
+    ]
     unexpected_errors = [error for error in errors if not isinstance(error, accepted)]
     assert not unexpected_errors, unexpected_errors
     with kvstore.connect(servers, timeout=TIMEOUT) as store:
