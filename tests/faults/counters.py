@@ -9,7 +9,7 @@ from typing import NamedTuple
 import kvstore
 from kvstore.errors import KvError
 from tests.faults.clients import CALL_INTERVAL, TIMEOUT, SteppingWorker, wait_for_steps
-from tests.kvstore.cluster import within
+from tests.kvstore.cluster import Server, within
 from tests.kvstore.contract.clients.proxy import Proxy
 from tests.support.environment.ports import free_ports
 
@@ -53,7 +53,9 @@ def increment_with_lost_reply(server: str, rival: CounterClient) -> CounterClien
         steps = rival.steps
         within(TIMEOUT, lambda: rival.steps > steps + 1)
 
-    proxy = Proxy(f"127.0.0.1:{free_ports(1)[0]}", server, {})
+    # A follower would redirect the client to the leader, around the proxy.
+    leader = within(TIMEOUT, lambda: Server(server).status().leader.address)
+    proxy = Proxy(f"127.0.0.1:{free_ports(1)[0]}", leader, {})
     try:
         proxy.intercept("KV_INCREMENT", wait_for_rival, lose="reply")
         with CounterClient(proxy.address, f"{rival.key}/retrying", rival.key) as client:

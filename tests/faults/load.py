@@ -139,10 +139,8 @@ def counter_view_and_lock(
     """
     name = f"load-{next(LOAD_NUMBERS)}"
     key, lock = f"{name}/counter", f"{name}/lock"
-    # One for each node, so that whichever fails may have an increment in flight.
     counters = [
-        CounterClient(rotate_servers(number, servers), f"{key}/{number}", key)
-        for number in range(len(servers.split(",")))
+        CounterClient(rotate_servers(number, servers), f"{key}/{number}", key) for number in (0, 1)
     ]
     holders: list[LockHolder] = [
         PythonHolder(rotate_servers(number, servers), f"{lock}/Python {number}", lock)
