@@ -17,7 +17,7 @@ from tests.support.environment.ports import free_ports
 class Increment(NamedTuple):
     """An acknowledged increment: its result, and when the call began and ended."""
 
-    count: int
+    result: int
     start: float
     end: float
 
@@ -71,7 +71,7 @@ def check_counter(clients: Sequence[CounterClient], final_count: int) -> None:
     A call that failed with an unknown outcome may have been applied, but only once.
     """
     increments = sorted(increment for client in clients for increment in client.increments)
-    results = Counter(increment.count for increment in increments)
+    results = Counter(increment.result for increment in increments)
     duplicates = [count for count, calls in results.items() if calls > 1]
     assert not duplicates, f"several increments returned {duplicates}"
     unknown = sum(error.may_have_executed for client in clients for error in client.errors)
