@@ -50,7 +50,7 @@ def test_each_test_runs_once(tmp_path: Path) -> None:
     assert (tmp_path / "imports").read_text() == "x"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("text", "options"),
     [

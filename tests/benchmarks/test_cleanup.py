@@ -19,7 +19,7 @@ def child_ids(pid: int) -> set[int]:
     return set(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
 
 
-@pytest.mark.exhaustive
+@pytest.mark.deep
 def test_sigterm_stops_all_servers() -> None:
     if importlib.util.find_spec("grpc") is None or not all(map(shutil.which, ("etcd", "etcdctl"))):
         pytest.skip("needs the bench extra, etcd-server and etcd-client")

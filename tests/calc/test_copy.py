@@ -11,7 +11,7 @@ import sunrpc_calc
 from tests.docs.pages import PROJECT, blocks, run
 from tests.support.environment.network_namespaces import PrivateHost, first_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 @pytest.fixture

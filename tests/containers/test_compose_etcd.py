@@ -69,7 +69,7 @@ def servers(tmp_path: Path) -> Iterator[list[str]]:
         yield [f"localhost:{port}" for (name, _), port in ports.items() if name.startswith("kvd")]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_commands_start_cluster(servers: list[str]) -> None:
     for server in servers:
         assert within(60, lambda server=server: not kvctl("health", server=server).returncode)

@@ -16,7 +16,7 @@ from tests.interop.c_programs import STRICT_WARNINGS, copy_examples
 from tests.kvstore.cluster import Kvd, within
 from tests.support.environment.network_namespaces import PrivateHost, first_line, stop
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 PAGE = page("c-clients")
 RECIPES = dict(re.findall(r"(?ms)^`(\w+)\.c` .*?^```c\n(.*?)^```", section(PAGE, "## Recipes")))

@@ -126,7 +126,7 @@ def test_deposed_leader_campaigns_again(store: kvstore.Store, start: Start) -> N
     assert next(leaders).text == "host-a"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
     """The outage outlasts each default timeout, and every program calls the store in its work."""
     write = 'store.put("{}", "yes"); time.sleep(0.1)'

@@ -45,7 +45,7 @@ def test_page_lists_promises_and_attacks() -> None:
     assert {attack for attack, _ in rows(2)} == attacks == {*ATTACKS} - {"mutants"}
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_attacks_name_existing_tests() -> None:
     tests = {word for attack in ATTACKS.values() for word in attack.command if ".py" in word}
     python(PROJECT, "-m", "pytest", "--collect-only", "-q", *sorted(tests))
@@ -100,7 +100,7 @@ def processes_with(text: str) -> list[str]:
     return processes
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_run_leaves_nothing_behind(tmp_path: Path, number: signal.Signals) -> None:
     attacks = '{"killed nodes": prove.ATTACKS["killed nodes"]}'

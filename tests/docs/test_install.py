@@ -63,7 +63,7 @@ def test_make_on_macos_allows_other_targets(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_program_is_shipped_with_generated_module(tmp_path: Path) -> None:
     build_wheel(tmp_path / "source", tmp_path / "dist")
     calc = PROJECT / "interfaces" / "calc.x"

@@ -38,7 +38,7 @@ def test_tour_covers_every_mechanism() -> None:
     assert all("](../" in source for _, _, source in ROWS)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_tour_commands_run(tmp_path: Path) -> None:
     for package in ("PIL", "posix_ipc", "sysv_ipc"):
         pytest.importorskip(package, reason=f"needs {package}")

@@ -13,7 +13,7 @@ from tests.kvstore.cluster import ENVIRONMENT, KEY_FILE, Kvd, kvctl
 from tests.kvstore.kvd.api.etcd_compat.against_etcd.stores import NO_ETCD, find_etcd
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 POLICY = '[[allow]]\noperations = ["read", "write", "lease"]\nprefixes = ["public/"]\n'
 AS_OPERATOR = f"--cluster-key-file={KEY_FILE}"

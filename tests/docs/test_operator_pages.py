@@ -20,7 +20,7 @@ from tests.docs.pages import Step, Terminal, blocks, page, section, steps
 from tests.kvstore.cluster import within
 from tests.recorded.versions import THIS_VERSION
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 ADD_A_HOST = "## Add a host"
 INSTALL = section(page("install"), "## Installing on a server")

@@ -12,7 +12,7 @@ from tests.docs.pages import PATH, blocks, page, run, section, steps, typed_comm
 from tests.support.environment.network_namespaces import PrivateHost
 from tests.support.environment.other_users import as_user
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("other users", "socket owners")]
+pytestmark = [pytest.mark.deep, pytest.mark.needs("other users", "socket owners")]
 
 
 def test_systemd_node_serves_the_user_who_set_it_up(tmp_path: Path) -> None:

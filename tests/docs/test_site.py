@@ -40,7 +40,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("package", [ipc_suite, kvstore, rpcgen_py], ids=lambda p: p.__name__)
 def test_reference_has_every_public_name(site: Path, package: ModuleType) -> None:
     names = [name for _, name, _ in iter_modules(package.__path__) if not name.startswith("_")]
@@ -57,7 +57,7 @@ def test_reference_has_every_public_name(site: Path, package: ModuleType) -> Non
         assert {f"{module.__name__}.{name}" for name in module.__all__} <= anchors
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_api_page_links_to_the_modules(site: Path) -> None:
     article = (site / "docs/api.html").read_text().partition("<article")[2].split("</article>")[0]
     pages = {path.name for path in (site / "docs/api").glob("*.html")}
@@ -65,7 +65,7 @@ def test_api_page_links_to_the_modules(site: Path) -> None:
     assert "build/site" not in article
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_site_works_without_hidden_directories(site: Path) -> None:
     for page in site.rglob("*.html"):
         for link in re.findall(r'href="([^":#]+\.html)', page.read_text()):
@@ -74,20 +74,20 @@ def test_site_works_without_hidden_directories(site: Path) -> None:
             assert not target.parts[0].startswith("."), (page, link)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_signatures_list_their_options(site: Path) -> None:
     assert "Unpack" not in (site / "docs/api/kvstore.html").read_text()
     assert "'int'&gt;" not in (site / "docs/api/rpcgen_py.html").read_text()  # as in <class 'int'>
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_docstrings_are_rendered_as_markdown(site: Path) -> None:
     html = (site / "docs/api/ipc_suite.html").read_text()
     assert '<span class="pre">mode=</span></code>' in html
     assert '<span class="kn">import</span> <span class="n">listen</span>' in html
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.skipif(shutil.which("chromedriver") is None, reason="needs chromium-driver")
 def test_search_finds_pages_and_names(site: Path) -> None:
     from selenium.webdriver import Chrome, ChromeOptions, ChromeService

@@ -60,7 +60,7 @@ wait
 LOSE_MAJORITY = "kill -9 %2 %3\nrm -r node-2 node-3"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_disaster_recovery_commands(user: dict[str, str], tmp_path: Path) -> None:
     move, _, repair, _, inspect = map(typed_commands, blocks(page("disaster-recovery")))
     repair = repair.replace("--dir", "--yes --dir")  # as the page says for scripts
@@ -87,7 +87,7 @@ def test_disaster_recovery_commands(user: dict[str, str], tmp_path: Path) -> Non
     assert all(f"$ {command} &\n" in page("disaster-recovery") for command in commands)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_restore_on_own_host(user: dict[str, str]) -> None:
     (block,) = blocks(section(page("backup"), "## Restore a local cluster"))
     script = f"""
@@ -111,7 +111,7 @@ def test_status_page_commands(user: dict[str, str]) -> None:
     assert json.JSONDecoder().raw_decode(numbers)[0]["version"]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
 @needs_curl
 def test_etcdctl_and_curl(user: dict[str, str]) -> None:
@@ -127,7 +127,7 @@ ETCDCTL_OUTPUT = '{"header":{"revision":2},"kvs":[{"key":"L2t2L2E=","value":"Yg=
 """The key /kv/a with the value b, both in base64."""
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_export_and_import_commands(tmp_path: Path) -> None:
     copy, from_etcd = blocks(section(page("kvctl"), "## Export and import"))
     # Another test imports from a real etcd.
@@ -175,7 +175,7 @@ def test_first_commands_with_etcd(etcd: EtcdCluster, tmp_path: Path) -> None:
     ).read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_demo_with_etcd_cleans_up(etcd: EtcdCluster, tmp_path: Path) -> None:
     script = f"KVCTL_TLS=1 ETCD_NAME=mine sh '{PROJECT}/examples/demo-etcd.sh'"
     result = run_with_etcd(etcd, script, tmp_path, TMPDIR=str(tmp_path))
@@ -214,7 +214,7 @@ def test_task_runs_in_forked_worker(kvstore_client):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_web_server_examples(tmp_path: Path) -> None:
     for package in ("fastapi", "flask", "httpx"):
         pytest.importorskip(package)
@@ -254,7 +254,7 @@ def test_store_testing_examples(tmp_path: Path) -> None:
 # ---------------------------------------------------------------------- hot keys
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_hot_keys_can_be_seen(user: dict[str, str]) -> None:
     (block,) = blocks(section(page("hotcache"), "## Example"))

@@ -15,7 +15,7 @@ from tests.docs.pages import AWKWARD_KEYS, PROJECT, blocks, page, section
 from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.contract.clients.engines import RealEngine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 TIMEOUT = 60.0
 

@@ -1,4 +1,15 @@
-"""Clusters that the tests of one file share, on this host or on private hosts, and a C client."""
+"""Clusters that the tests of one file share, on this host or on private hosts, and a C client.
+
+Helpers in this directory:
+
+- `load.py`: clients that run during faults, and check their histories. `counter_view_and_lock` adds
+  increments, a view, and lock holders in Python and C.
+- `network.py`: the fixture `remote` has real nodes on hosts of their own. Its `Network` can cut or
+  slow down links, close a port, lose large packets, or act as a NAT.
+- `three_hosts.py`: `Deployment` and `EtcdDeployment` also give each node its own /dev/shm and user.
+- `data_recovery.py`: tables of runbooks and of states of a cluster, which are tested against each
+  other.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -14,7 +14,7 @@ from tests.kvstore.cluster import Cluster, rotate_servers
 from tests.kvstore.kvd.failing_disk_node import HANGS, disk_fault, use_failing_disks
 from tests.support.plugins.operation_counts import operation_counts
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 WATCHERS, GROUPS, KEYS_PER_GROUP = 2000, 20, 60
 HOT_KEY = "crowd/hot"

@@ -17,7 +17,7 @@ from tests.kvstore.contract.clients.proxy import Proxy
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 TTL = 3.0
 

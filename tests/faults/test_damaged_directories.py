@@ -16,7 +16,7 @@ from kvstore._generated import kv
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 KEY_COUNT = 60
 VALUE = b"v" * 5000

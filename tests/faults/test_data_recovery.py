@@ -26,7 +26,7 @@ def scenario(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scenario]:
             yield scenario
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(("state_name", "runbook_name"), [*product(STATES, RUNBOOKS)])
 def test_acknowledged_changes_survive(
     scenario: Scenario, state_name: str, runbook_name: str

@@ -15,7 +15,7 @@ from tests.faults.clients import TIMEOUT
 from tests.faults.load import Load, has_equal_data
 from tests.kvstore.cluster import Cluster, Kvd, within
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SEED = int(os.environ.get("SUNRPC_KV_SEED") or 0)
 LAST_FILE = "member"

@@ -11,7 +11,7 @@ from tests.kvstore.cluster import within
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdNodes
 from tests.linearizability.checker import check
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 def test_watch_reports_compacted_changes(tmp_path: Path) -> None:

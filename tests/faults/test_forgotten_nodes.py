@@ -13,7 +13,7 @@ from tests.faults.clients import TIMEOUT, Recorder
 from tests.faults.load import Load
 from tests.kvstore.cluster import Cluster, Kvd
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 MAX_ELECTION_TIMEOUT = 2.5
 """Seconds after which the lease of a paused leader has expired, and a resumed one steps down."""

@@ -32,7 +32,7 @@ from tests.kvstore.cluster import within
 
 pytestmark = [
     pytest.mark.needs("hot keys", "namespaces", "other users"),
-    pytest.mark.slow,
+    pytest.mark.deep,
 ]
 
 TIMEOUT = 30.0

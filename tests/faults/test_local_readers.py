@@ -12,7 +12,7 @@ from tests.faults.hot_key_processes import PREFIX, open_segment
 from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.hotcache.real_segments import Host
 
-pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.slow]
+pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.deep]
 
 TIMEOUT = 60.0
 MS = 1_000_000

@@ -12,7 +12,7 @@ from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, kvctl, started, within
 from tests.support.environment.network_namespaces import command, first_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 TTL = 15
 TIMEOUT = 60.0

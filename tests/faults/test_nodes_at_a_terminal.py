@@ -13,7 +13,7 @@ from tests.support.environment.network_namespaces import PrivateHost, command
 from tests.support.environment.ports import free_ports
 from tests.support.plugins.machine import has
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SHELL = 'set -m\nwhile read -r line; do printf \'$ %s\\n\' "$line"; eval "$line"; done'
 """A shell with job control, as at a terminal. It prints each line before it runs it."""

@@ -12,7 +12,7 @@ from tests.kvstore.cluster import BUSY_WARNINGS, READY_WITHIN
 from tests.kvstore.kvd.registered_kvd import RegisteredKvd
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SOCKET = "/run/kvd.sock"
 

@@ -29,7 +29,7 @@ from tests.kvstore.cluster import eventually, kvctl, within
 from tests.kvstore.kvd.api.etcd_compat.nodes import decode, encode
 from tests.support.environment.network_namespaces import command
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]
+pytestmark = [pytest.mark.deep, pytest.mark.needs("namespaces")]
 
 TIMEOUT = 30.0
 HTTP_PORT = 9101

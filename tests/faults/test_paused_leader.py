@@ -16,7 +16,7 @@ from tests.faults.network import remote_cluster
 from tests.kvstore.cluster import Cluster
 from tests.kvstore.kvd.service.calls import PROCEDURES, Calls, arguments, header
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 TIMEOUT = 60.0
 REQUESTS = [

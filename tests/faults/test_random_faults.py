@@ -23,7 +23,7 @@ from tests.faults.policies import changing_policy
 from tests.kvstore.cluster import within
 from tests.support.plugins.operation_counts import operation_counts
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SOAK = int(os.environ.get("SUNRPC_KV_SOAK") or 0)
 SEED = int(os.environ.get("SUNRPC_KV_SEED") or SOAK)

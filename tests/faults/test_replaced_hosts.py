@@ -17,7 +17,7 @@ from tests.faults.clients import TIMEOUT, BatchClient
 from tests.faults.load import Load, has_equal_data
 from tests.kvstore.cluster import Cluster, Kvd, Server, within
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SOAK = int(os.environ.get("SUNRPC_KV_SOAK") or 0)
 SEED = int(os.environ.get("SUNRPC_KV_SEED") or SOAK)

@@ -17,7 +17,7 @@ from tests.kvstore.cluster import Cluster, Kvd, kvctl
 from tests.support.environment.network_namespaces import command as installed_command
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SEGMENT_SIZE = 1 << 20
 """Nodes start sooner with small segments."""

@@ -16,7 +16,7 @@ from tests.faults.network import remote_cluster
 from tests.kvstore.cluster import Cluster, resident_memory, within
 from tests.support.environment.network_namespaces import PrivateHost
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 CYCLES = max(1, int(os.environ.get("SUNRPC_KV_SOAK") or 0) // 10)
 VALUE_SIZE = 100_000

@@ -13,7 +13,7 @@ from tests.faults.load import Load
 from tests.faults.watcher import Watcher
 from tests.kvstore.cluster import Cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 def test_rolling_restart_interrupts_no_client(tmp_path: Path) -> None:

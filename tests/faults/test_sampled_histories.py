@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.faults.sampled_gets import GetSample, GetSampler
 from tests.linearizability.checker import Call, NotLinearizable, Read, Write, check
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 KEY = "k"
 CLIENTS = 2

@@ -9,7 +9,7 @@ import pytest
 from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.support.environment.network_namespaces import PrivateHost, command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 UNRESOLVED = "kv1.example.net:9001"
 

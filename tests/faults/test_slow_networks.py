@@ -8,7 +8,7 @@ from tests.faults.load import Load
 from tests.faults.network import CLIENT_HOST, RemoteCluster
 from tests.kvstore.cluster import kvctl
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 LARGE_SIZE = 1_000_000
 

@@ -12,7 +12,7 @@ from tests.kvstore.cluster import eventually, fetch, within
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster, encode
 from tests.kvstore.kvd.failing_disk_node import HANGS, NO_BYTES, disk_fault, use_failing_disks
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SEGMENT_SIZE = 1 << 20
 

@@ -23,7 +23,7 @@ from tests.faults.network import CLIENT_HOST, RemoteCluster, thread_on
 from tests.kvstore.cluster import CompletedProcess, kvctl, run_until_exit_code, within
 from tests.kvstore.kvd.service.calls import Calls, arguments
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 TIME_LIMIT = 25.0
 """Time limit in seconds for operations that take one or two on an idle machine. If a client does

@@ -1,4 +1,14 @@
-"""Fixtures of the interoperability tests: C programs, torture.x, and a cluster in memory."""
+"""Fixtures of the interoperability tests: C programs, torture.x, and a cluster in memory.
+
+Helpers in this directory:
+
+- `c_library.py`: `build_library` builds the C library under ASan and UBSan, once for each run, for
+  the programs that link to it.
+- `c_store.py`: `connect` returns a `kv_store` of the C library, in a process of its own.
+- `c_reader.py`: `c_reader` reads hot keys under ASan, and `fake_node` lets you write the segment.
+- `c/operations.c`: calls every public function of the C library, with failing allocations or fuzzed
+  replies, so a new function needs an entry. `make soak` runs `test_c_fuzzers.py` for longer.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -12,7 +12,7 @@ from tests.interop.c_programs import SOURCES
 from tests.kvstore.cluster import Kvd, tls_flags
 from tests.support.environment.certificates import authority
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 @pytest.fixture(scope="module")

@@ -38,7 +38,7 @@ from tests.kvstore.cluster import Kvd
 from tests.kvstore.hotcache.in_memory_cache import FAR, InMemoryCache
 from tests.kvstore.kvctl.scripted_server import HEADER, error, item, members_at, status_fields
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SOAK = int(os.environ.get("SUNRPC_KV_SOAK") or 0)
 FAKED = "connect close send recv ppoll clock_gettime getrandom getpid getaddrinfo"

@@ -18,7 +18,7 @@ from tests.kvstore.cluster import Kvd
 from tests.recorded.versions import THIS_VERSION
 from tests.support.environment.source_tree import copy_source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 MAJOR, MINOR, PATCH = map(int, re.findall(r"\d+", THIS_VERSION)[:3])
 VERSION, NUMBER = f"{MAJOR}.{MINOR}.{PATCH}", MAJOR * 10000 + MINOR * 100 + PATCH

@@ -28,7 +28,7 @@ from tests.kvstore.hotcache.real_segments import memory_file
 from tests.kvstore.kvctl.scripted_server import error, item
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.slow]
+pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.deep]
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from tests.kvstore.kvd.registered_kvd import RegisteredKvd
 from tests.support.environment.certificates import authority
 from tests.support.environment.network_namespaces import PrivateHost
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SILENT_RUN = (0, "40 changes\n", "")
 

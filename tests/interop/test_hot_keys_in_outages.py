@@ -20,7 +20,7 @@ from tests.kvstore.client.both_clients import LIBRARIES
 from tests.kvstore.cluster import Cluster, Kvd, run_in_threads, within
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 
-pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.slow]
+pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.deep]
 
 TIMEOUT = 60.0
 HOUR = 3600.0

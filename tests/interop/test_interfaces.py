@@ -27,7 +27,7 @@ def test_interface_documents_ids_of_leases() -> None:
     assert f"an id from {LEASE_OF_KEYS:#x} to" in (INTERFACES / "kv.x").read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_stock_rpcgen_accepts_all_interfaces(tmp_path: Path) -> None:
     if shutil.which("rpcgen") is None or shutil.which("gcc") is None:
         pytest.skip("needs rpcgen and gcc")

@@ -19,7 +19,7 @@ from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 LARGE = random.Random(31).randbytes(kv.KV_VALUE_MAX)  # noqa: S311 (noise, not a secret)
 """The longest allowed value. libtirpc sends it in many fragments."""

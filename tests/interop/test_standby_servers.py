@@ -9,7 +9,7 @@ from tests.interop.c_programs import CBuilder, Endpoint, call
 from tests.rpcgen_py.runtime.transport.harness import wait_until
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 STANDBY = """
 import rpcgen_py

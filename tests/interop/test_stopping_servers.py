@@ -22,7 +22,7 @@ from tests.rpcgen_py.runtime.transport.harness import (
 )
 from tests.rpcgen_py.runtime.transport.service import HOLD, PROGRAM, VERSION
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 IGNORING_SIGPIPE = ["sh", "-c", 'trap "" PIPE; exec "$@"', "sh"]
 

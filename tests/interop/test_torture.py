@@ -35,7 +35,7 @@ from tests.interop.python_programs import (
 from tests.interop.torture import C_GREETING, MULTI_FRAGMENT, Calls, Torture, unions_in
 from tests.support.plugins.operation_counts import operation_counts
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 SMALL_BUFFER = 1_000
 """A buffer size for libtirpc that splits a record of 300,000 bytes into hundreds of fragments."""

@@ -1,4 +1,7 @@
-"""Fixtures for names and memory, and a helper that kills a child at each step of `ipc_suite`."""
+"""Fixtures for names and memory, and a helper that kills a child at each step of `ipc_suite`.
+
+Write `for step in killed_at_each_step(work):`, and check the state after each kill.
+"""
 
 import mmap
 import os
@@ -19,7 +22,7 @@ CODE = str(Path(ipc_suite.__file__).parent)
 killed_at_each_step = partial(breakpoints.killed_at_each_step, code=CODE)
 
 EACH_STEP = pytest.mark.parametrize(
-    "kind", ["line", pytest.param("opcode", marks=pytest.mark.slow)]
+    "kind", ["line", pytest.param("opcode", marks=pytest.mark.deep)]
 )
 """Kill at each line in quick runs, and at each instruction in slow ones."""
 

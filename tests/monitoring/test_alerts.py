@@ -223,7 +223,7 @@ def test_promtool_accepts_rules() -> None:
     assert f"SUCCESS: {len(ALERTS)} rules found" in promtool("check", "rules", RULES)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_alerts_fire_only_in_their_scenarios(tmp_path: Path) -> None:
     assert set().union(*(fires for _, fires in SCENARIOS.values())) == set(ALERTS)
     tests = [

@@ -96,7 +96,7 @@ def expand_variables(query: str) -> str:
     return query
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_nodes_export_all_used_metrics(monitored: MonitoredCluster) -> None:
     def exported() -> set[str]:
         text = "".join(fetch(port, "/metrics")[1] for port in monitored.metrics.values())
@@ -111,7 +111,7 @@ def test_nodes_export_all_used_metrics(monitored: MonitoredCluster) -> None:
     assert {name for name in kvd_metrics if name not in page} == set(), "not documented"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_panels_show_data(monitored: MonitoredCluster) -> None:
     def empty() -> list[str]:
         assert kvctl("put", "k", "v", server=monitored.cluster.servers).returncode == 0
@@ -125,7 +125,7 @@ def test_panels_show_data(monitored: MonitoredCluster) -> None:
     assert within(READY_WITHIN, lambda: not empty()), empty()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_alert_fires_after_node_is_killed(monitored: MonitoredCluster) -> None:
     assert within(READY_WITHIN, lambda: "KvdDown" not in monitored.firing())
     cluster = monitored.cluster

@@ -77,7 +77,7 @@ class System(Protocol):
 @pytest.fixture(
     scope="module",
     params=[
-        name if name == "windows" else pytest.param(name, marks=pytest.mark.slow)
+        name if name == "windows" else pytest.param(name, marks=pytest.mark.deep)
         for name in SYSTEMS
     ],
 )

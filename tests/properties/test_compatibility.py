@@ -281,7 +281,7 @@ def load_sources(files: dict[str, str]) -> ir.Unit:
         return load([Path(directory, list(files)[-1])])
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @settings(
     max_examples=max(50, settings().max_examples // 2),
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],

@@ -26,7 +26,7 @@ from tests.properties.codec_agreement import (
 )
 from tests.rpcgen_py.compiler.compiling import assert_tidy
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -12,7 +12,7 @@ from tests.recorded.cluster import load_history, read_history, restore_files
 from tests.recorded.versions import for_each_version
 from tests.support.environment.network_namespaces import command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 LATER_RELEASE = [sys.executable, "-m", "tests.kvstore.kvd.later_release"]
 """The kvd of a simulated future release, which supports the next feature level."""
 

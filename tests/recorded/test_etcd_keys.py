@@ -12,7 +12,7 @@ from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.recorded.etcd_keys import LOCK_LEASE, answer, read_lines, restore_keys
 from tests.recorded.versions import RELEASED_COMMIT, VERSIONS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 @pytest.mark.parametrize("files", [RELEASED_COMMIT, *VERSIONS], ids=lambda path: path.name)

@@ -22,7 +22,7 @@ from tests.recorded.cluster import load_history, read_history, restore_files
 from tests.recorded.versions import HERE
 from tests.support.environment.network_namespaces import command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 FILES = HERE / "21f0a0bb5"
 PROGRAM = raft.RAFT_V2.program

@@ -89,7 +89,7 @@ def test_incomplete_cluster_is_replaced(recorded: Path) -> None:
     assert Path("cluster/node-2/member") in command.update_files(recorded, VERSIONS[-1])
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.usefixtures("recorded")
 def test_second_recording_changes_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     command.main()

@@ -15,7 +15,7 @@ from tests.kvstore.cluster import Cluster, kvctl, run, within
 from tests.recorded.versions import PROJECT
 from tests.support.environment.network_namespaces import command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 RELEASES = {
     "0.1.0": "f61cb5d7d",

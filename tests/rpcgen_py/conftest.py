@@ -1,4 +1,13 @@
-"""The fixture `compile_text`, which compiles the text of a `.x` file and imports the module."""
+"""The fixture `compile_text`, which compiles the text of a `.x` file and imports the module.
+
+Helpers below this directory:
+
+- `runtime/transport/harness.py`: servers and clients of every kind, and peers on raw sockets, for
+  synchronous tests. See also the fixtures `serving` and `connect`.
+- `cli/conftest.py`: the fixture `run` runs `rpcgen-py` in the test's process, and `directory` and
+  `write` make its files.
+- `wireshark/tshark.py`: captures of live or invented calls and replies, and tshark's view of them.
+"""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from tests.support.environment.kerberos_realm import ALICE, SCRIPT, Realm, requi
 from tests.support.environment.network_namespaces import PrivateHost, command
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 PROTECTIONS = {"krb5": "none", "krb5i": "integrity", "krb5p": "privacy"}
 

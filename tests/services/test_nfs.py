@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from tests.support.environment.network_namespaces import PrivateHost
 
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 HERE = Path(__file__).parent
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.environment.network_namespaces import PrivateHost, command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 INTERFACE = Path("/usr/include/rpcsvc/yp.x")
 YPPROG = 100004

@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulation.crowd import Crowd
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 MIN_COUNTS = Counter(
     {

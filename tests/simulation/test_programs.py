@@ -67,7 +67,7 @@ def test_run_is_repeatable_with_trace() -> None:
     assert first == second
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_seeds_have_no_violations() -> None:
     total: Counter[str] = Counter()
     for seed, programs in enumerate([*THEMES.values()] * 5):
@@ -79,7 +79,7 @@ def test_seeds_have_no_violations() -> None:
     assert not [name for name in (*names_in(EXPECTED_EVENTS), *checks) if not total[name]]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_run_is_independent_of_hash_seed() -> None:
     first, second = (
         subprocess.check_output(
@@ -94,7 +94,7 @@ def test_run_is_independent_of_hash_seed() -> None:
     assert first.count(b"\n") > 500
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_failed_run_leaves_no_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     MUTANTS["count ttl from reply to renewal"].apply(monkeypatch)
     world = Programs(0, client_mutants.LEASES)
@@ -103,7 +103,7 @@ def test_failed_run_leaves_no_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not any(loop.tasks for loop in (world.loop, *world.node_loops))
 
 
-@pytest.mark.exhaustive
+@pytest.mark.deep
 def test_mutant_scenarios_pass_without_mutants() -> None:
     for scenario in {mutant.scenario for mutant in MUTANTS.values()}:
         if isinstance(scenario, ProgramScenario):

@@ -28,7 +28,7 @@ from tests.simulation.scenario import (
 from tests.simulation.store import Nodes
 from tests.simulation.world import MS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 MAX_SEEDS = 50
 

@@ -127,7 +127,7 @@ def test_list_shows_users_in_other_containers(name: str) -> None:
     shared.close()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("namespaces")
 def test_users_are_found_by_file_not_by_path(name: str, tmp_path: Path) -> None:
     """One container has its own object at the same path, and one has this object at another."""
@@ -799,7 +799,7 @@ def test_list_objects_reports_size_and_users(name: str) -> None:
     shared.close()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("other_users", [0, 1])
 def test_killed_user_leaves_usable_object(name: str, other_users: int) -> None:
     others = [share(name) for _ in range(other_users)]

@@ -40,7 +40,7 @@ def benchmark(*options: str, directory: Path) -> subprocess.CompletedProcess[str
 
 @needs_posix_ipc
 @needs_sysv_ipc
-@pytest.mark.slow
+@pytest.mark.deep
 def test_benchmark_prints_table(tmp_path: Path) -> None:
     process = benchmark("--msg-size=10kB", directory=tmp_path)
     assert (process.stderr, process.returncode) == ("", 0)
@@ -87,7 +87,7 @@ def test_missing_grpc_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @needs_posix_ipc
 @needs_sysv_ipc
-@pytest.mark.slow
+@pytest.mark.deep
 def test_html_page_has_all_mechanisms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("grpc", reason="needs the bench extra")
     monkeypatch.setenv("TMPDIR", str(tmp_path))

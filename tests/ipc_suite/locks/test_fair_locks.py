@@ -83,7 +83,7 @@ def read(lock: ReadWriteLock, shared_data: memoryview) -> None:
         assert shared_data[0] == shared_data[1] or held_lock.owner_died
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @EACH_STEP
 @pytest.mark.parametrize("work", [write, read])
 def test_lock_survives_killed_holder(
@@ -201,7 +201,7 @@ def test_permit_has_one_holder_at_a_time(name: str, shared_data: memoryview) -> 
     assert pool.holders() == []
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @EACH_STEP
 def test_permits_of_killed_holders_are_released(name: str, kind: str) -> None:
     pool = FairSemaphore(name, 2)

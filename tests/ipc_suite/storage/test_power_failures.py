@@ -75,7 +75,7 @@ class Disk:
         return b"".join(rng.choice(versions)[start : start + block_size] for start in starts)
 
 
-@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.deep)])
 @pytest.mark.parametrize(
     ("kind", "block_size"), [(MappedDatabase, 512), (MappedDatabase, 4096), (RecordFile, 4096)]
 )

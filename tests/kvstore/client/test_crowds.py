@@ -223,9 +223,9 @@ def run_threads(servers: str, work: Work, name: str, count: int) -> list[BaseExc
     [
         (run_tasks, 70),
         (run_threads, 8),
-        pytest.param(run_tasks, 1000, marks=pytest.mark.slow),
-        pytest.param(run_threads, 200, marks=pytest.mark.slow),
-        pytest.param(run_tasks, 5000, marks=pytest.mark.exhaustive),
+        pytest.param(run_tasks, 1000, marks=pytest.mark.deep),
+        pytest.param(run_threads, 200, marks=pytest.mark.deep),
+        pytest.param(run_tasks, 5000, marks=pytest.mark.deep),
     ],
 )
 def test_crowd_gets_no_error(

@@ -11,7 +11,7 @@ from tests.kvstore.cluster import Cluster, kvctl, run_in_threads, within
 from tests.kvstore.contract.clients.engines import QUICK_ELECTION
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd, EtcdNodes
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 CLIENTS, INCREMENTS = 16, 20
 

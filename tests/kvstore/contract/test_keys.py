@@ -88,7 +88,7 @@ def test_ranges_are_sorted_filtered_and_limited(nodes: Nodes, store: Store, name
     assert {item.value for item in store.range(prefix=name, keys_only=True)} == {b""}
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 def test_first_of_many_sorted_keys(store: Store, nodes: Nodes, name: str) -> None:
     for first in range(0, 12_000, 100):
         txn = store.txn()

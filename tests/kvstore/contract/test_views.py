@@ -68,7 +68,7 @@ def servers(nodes: list[Kvd]) -> str:
     return ",".join(node.server for node in nodes)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_view_survives_faults_and_reports_lost_rights(own_nodes: list[Kvd]) -> None:
     first, *others = own_nodes
 
@@ -110,7 +110,7 @@ def test_view_survives_faults_and_reports_lost_rights(own_nodes: list[Kvd]) -> N
         assert within(TIMEOUT, lambda: all(map(is_denied, views)))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_loss_cancels_a_block_but_failover_does_not(own_nodes: list[Kvd]) -> None:
     async with kvstore.connect_async(servers(own_nodes), timeout=TIMEOUT) as store:
         has_failed_over = False
@@ -129,7 +129,7 @@ async def test_loss_cancels_a_block_but_failover_does_not(own_nodes: list[Kvd]) 
                 await asyncio.Future()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_watch_initial_continues_after_failover(own_nodes: list[Kvd]) -> None:
     first, *others = own_nodes
     words = "watch", "app/", "--prefix", "--initial", "--count=3", "--"

@@ -45,7 +45,7 @@ def test_follow_begins_with_values(store: Store, name: str) -> None:
     assert next(events).item == store.get(name)  # so a resync finds no difference
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 def test_watch_continues_on_any_node(nodes: Nodes, name: str) -> None:
     """Read events from the two nodes in turn while another thread writes."""
     with nodes.connect(nodes.first.server) as store, ThreadPoolExecutor(1) as pool:

@@ -24,7 +24,7 @@ from tests.interop.c_reader import GEOMETRY, build_driver, c_reader, fake_node
 HERD = shutil.which(Path(__file__).parents[3] / "build/herd/herd7") or shutil.which("herd7")
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.deep,
     pytest.mark.skipif(HERD is None, reason="needs herd7: run `.ci/install_herd build/herd`"),
 ]
 

@@ -40,7 +40,7 @@ def run_kvd_to_exit(*options: str, **variables: str) -> tuple[int, str, str]:
     return result.returncode, result.stdout, result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_node(tmp_path: Path, number: signal.Signals) -> None:
     with Kvd(tmp_path, "--id=7") as node:
@@ -66,7 +66,7 @@ def test_simultaneous_signals_count_once(tmp_path: Path) -> None:
         assert (out, err, node.process.returncode) == ("kvd: stopping\n", "", 0)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_data_directory_in_use_is_rejected(tmp_path: Path) -> None:
     with Kvd(tmp_path) as node:
         code, _, error = run_kvd_to_exit("--port=0", f"--data-dir={tmp_path}")
@@ -141,7 +141,7 @@ def test_default_data_directory_contains_node_id(tmp_path: Path) -> None:
     assert first == f"kvd: node 3, data in {directory}\n"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_default_address_is_loopback(tmp_path: Path) -> None:
     with Kvd(tmp_path) as node:
         ready = node.output[-1].partition(" ready at ")[2].split(", ")
@@ -151,7 +151,7 @@ def test_default_address_is_loopback(tmp_path: Path) -> None:
             assert kvctl("status", server=f"{host}:{node.port}").returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_listen_options(tmp_path: Path) -> None:
     path = tmp_path / "kv.sock"
     options = ("--listen=127.0.0.2", f"--listen=unix://{path}", "--advertise=localhost:9001")
@@ -165,7 +165,7 @@ def test_listen_options(tmp_path: Path) -> None:
     assert not path.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -253,7 +253,7 @@ def put_until_failure(server: str) -> tuple[int, bool]:
     raise AssertionError("the disk never failed")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
 def test_node_exits_after_disk_error(tmp_path: Path) -> None:
     node = Kvd(tmp_path / "node", segment_size=65536)
@@ -271,7 +271,7 @@ def test_node_exits_after_disk_error(tmp_path: Path) -> None:
         assert acknowledged <= store.count(prefix="") <= acknowledged + 1
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_second_signal_ends_node_at_once(tmp_path: Path, number: signal.Signals) -> None:
     with Cluster(tmp_path) as cluster, kvstore.connect(cluster.servers) as store:
@@ -291,7 +291,7 @@ def test_second_signal_ends_node_at_once(tmp_path: Path, number: signal.Signals)
         assert store.get("k") is not None
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("limits", ["-Sn 64", "-n 512"], ids=["soft", "hard"])
 def test_connections_leave_descriptors_for_log(tmp_path: Path, limits: str) -> None:
     """Connect 600 clients, more than the hard limit of 512. kvd raises its own soft limit."""
@@ -339,7 +339,7 @@ def test_running_node_is_registered(host: PrivateHost, tmp_path: Path) -> None:
     assert registrations(host) == []
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_registration_of_killed_node_is_replaced(host: PrivateHost, tmp_path: Path) -> None:
     with RegisteredKvd(host, tmp_path) as node:
         node.kill()
@@ -348,7 +348,7 @@ def test_registration_of_killed_node_is_replaced(host: PrivateHost, tmp_path: Pa
         assert registrations(host) == [["1", "tcp", "9005"]]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_second_node_serves_unregistered(host: PrivateHost, tmp_path: Path) -> None:
     with RegisteredKvd(host, tmp_path / "one"):
         second = RegisteredKvd(host, tmp_path / "two", port=9002)
@@ -360,7 +360,7 @@ def test_second_node_serves_unregistered(host: PrivateHost, tmp_path: Path) -> N
     assert errors.count("\n") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_members_on_one_host_share_registration(host: PrivateHost, tmp_path: Path) -> None:
     """rpcbind directs clients to one of the members, which forwards requests to the leader."""
     ports = (9001, 9002, 9003)
@@ -384,7 +384,7 @@ def test_members_on_one_host_share_registration(host: PrivateHost, tmp_path: Pat
     assert any(REGISTERED in node.output for node in nodes)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("level", ["INFO", "WARNING"])
 def test_missing_rpcbind_is_logged_at_info_level(tmp_path: Path, level: str) -> None:
     with PrivateHost(rpcbind=False) as host:
@@ -397,7 +397,7 @@ def test_missing_rpcbind_is_logged_at_info_level(tmp_path: Path, level: str) -> 
     assert node.process.returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_kvctl_finds_node_by_host_name(host: PrivateHost, tmp_path: Path) -> None:
     kvctl = command("kvctl")
     with RegisteredKvd(host, tmp_path, port=9007):

@@ -129,7 +129,7 @@ def test_options_agree(run: Run) -> None:
     assert run("compile shop.x -o -").out == Path("shop.py").read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("rpcbind", [False, True])
 def test_samples_run_as_they_are(run: Run, directory: Path, rpcbind: bool) -> None:
     write({"shop.x": SHOP})
@@ -277,7 +277,7 @@ def test_huge_and_external_values_are_left_to_the_user(run: Run) -> None:
     assert len(server + client) < 2000
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("dev extra")
 def test_every_kind_of_type_and_name(run: Run) -> None:
     structs = "".join(f"struct {name} {{ int {name}; int from; }};" for name in AWKWARD)
@@ -318,14 +318,14 @@ def check_real_files(run: Run, sources: list[Path]) -> None:
     assert_clean()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("dev extra")
 def test_installed_interfaces(run: Run) -> None:
     directories = PROJECT / "interfaces", Path("/usr/include/rpcsvc"), Path("/usr/include/tirpc")
     check_real_files(run, sorted(path for top in directories for path in top.rglob("*.x")))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("dev extra")
 def test_corpus(run: Run, corpus: Path) -> None:
     check_real_files(run, sorted(corpus.rglob("*.x")))

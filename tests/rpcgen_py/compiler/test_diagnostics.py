@@ -99,7 +99,7 @@ def test_number_of_errors_is_limited() -> None:
     assert "900 further errors" in str(error.value)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("title", "text", "message"),
     [

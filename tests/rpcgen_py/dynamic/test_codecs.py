@@ -214,7 +214,7 @@ def test_nesting_is_limited(unit: ir.Unit) -> None:
         encode(unit, type_, {"id": 0, "children": [value]})
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_long_list_needs_little_stack(unit: ir.Unit) -> None:
     type_ = find_type(unit, "entries")
     nodes = [{"id": number} for number in range(100_000)]

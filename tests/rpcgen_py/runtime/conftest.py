@@ -46,11 +46,3 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     names = inspect.signature(function).parameters
     run(str(arguments["loop"]), function(**{name: arguments[name] for name in names}))
     return True
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the variants for uvloop and IPv6 as slow. Quick runs use asyncio's loop and IPv4."""
-    for item in items:
-        if any(variant in item.name for variant in ("uvloop", "tcp6", "udp6")):
-            item.add_marker(pytest.mark.slow)

@@ -291,14 +291,14 @@ def write_scripts(directory: Path, sources: Path) -> list[Path]:
     return scripts
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_dissectors_of_own_interfaces_load_together(tmp_path: Path) -> None:
     scripts = write_scripts(tmp_path, INTERFACES)
     names = tshark.filter_names(scripts, "kv_program")
     assert names["kv_program.kv_get.key"] == "FT_BYTES"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_dissectors_of_real_interfaces_load(tmp_path: Path, corpus: Path) -> None:
     scripts = write_scripts(tmp_path, corpus)
     assert scripts

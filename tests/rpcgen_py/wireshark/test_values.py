@@ -161,7 +161,7 @@ def numbers(declaration: QualifiedProcedure) -> tuple[int, int, int]:
     return program, version, procedure
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_random_values_are_shown(unit: ir.Unit, tmp_path: Path) -> None:
     scripts = [tshark.write_dissector(unit, tmp_path)]
     names = tshark.filter_names(scripts, "torture_prog")
@@ -196,7 +196,7 @@ def test_random_values_are_shown(unit: ir.Unit, tmp_path: Path) -> None:
     check()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_random_bytes_cause_no_lua_error(unit: ir.Unit, tmp_path: Path) -> None:
     generator = random.Random(17)  # noqa: S311 (the same bytes in each run)
     capture = Capture()

@@ -25,10 +25,10 @@ import pytest
 from tests.support.plugins.reruns import FinalError
 
 LIMIT = 300
-"""Seconds for a quick test, and for its fixtures. On a quiet machine, none needs a tenth."""
+"""Seconds for a test of the gate, and for its fixtures. On a quiet machine, none needs a tenth."""
 
-SLOW_FACTOR = 4
-"""A test with the marker `slow` may take this many times as long."""
+DEEP_FACTOR = 4
+"""A test with the marker `deep` may take this many times as long."""
 
 MESSAGE = "the test hangs"
 """The start of the failure's message."""
@@ -91,7 +91,7 @@ class TimeLimit:
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, object, object]:
-        with self._limited(self._seconds * (SLOW_FACTOR if item.get_closest_marker("slow") else 1)):
+        with self._limited(self._seconds * (DEEP_FACTOR if item.get_closest_marker("deep") else 1)):
             return (yield)
 
     pytest_runtest_call = pytest_runtest_teardown = pytest_runtest_setup
@@ -108,7 +108,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=int,
         default=LIMIT,
         metavar="SECONDS",
-        help=f"fail a test that takes longer, or a slow one that takes {SLOW_FACTOR} times as long "
+        help=f"fail a test that takes longer, or a deep one that takes {DEEP_FACTOR} times as long "
         f"(default: {LIMIT}; 0: no limit)",
     )
 

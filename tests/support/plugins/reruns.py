@@ -1,21 +1,25 @@
 """The failures that pytest-rerunfailures may retry.
 
-A test runs once more if it is marked `timed` or ran out of time, because a busy machine can explain
-that. Any other failure may be a race, which a rerun would hide. Only the core, outside CI, retries
-those too, since it must pass for a newcomer on any machine.
+A test runs once more if it is marked `timed`, because a busy machine can explain its failure. Any
+other failure may be a race, and any timeout a hang, which a rerun would hide. Only the core retries
+those too, outside CI and except for `_GUARANTEES`, since it must pass on a newcomer's busy machine.
 
 The rerun is in the same process, where it fails again if an earlier test has left the state that
 broke it. pyproject.toml has the delay and the limit.
 """
 
 import os
+import re
 from collections.abc import Generator
-from subprocess import TimeoutExpired
 
 import pytest
 import pytest_rerunfailures
 
-from rpcgen_py.errors import ReplyTimeout
+_GUARANTEES = re.compile(
+    r"/(contract|locks|raft|replica|simulation|storage)/|/test_(recovery|three_nodes)\.py"
+    r"|(?<![a-z])(hang|lock|lose|loss|lost|once|twice)|deadlock"
+)
+"""The places and names of the tests that look for two lock holders, a lost write or a hang."""
 
 # A test that crashes its worker is never retried. To track such tests, the plugin would start a
 # server thread, even with -n0, and Python warns of every fork while another thread runs.
@@ -29,13 +33,9 @@ class FinalError(pytest.fail.Exception):
 def pytest_itemcollected(item: pytest.Item) -> None:
     option = item.config.option
     is_newcomer = option.core and not os.environ.get("CI")
-    if option.reruns and not (is_newcomer or item.get_closest_marker("timed")):
-        item.add_marker(pytest.mark.flaky(reruns=option.reruns, condition=_is_timeout))
-
-
-def _is_timeout(error: BaseException | None) -> bool:
-    """Judge the error alone. `only_rerun` would also accept an assertion in an `except` block."""
-    return isinstance(error, TimeoutError | TimeoutExpired | ReplyTimeout)
+    is_excused = is_newcomer and not _GUARANTEES.search(item.nodeid)
+    if option.reruns and not (is_excused or item.get_closest_marker("timed")):
+        item.add_marker(pytest.mark.flaky(reruns=0))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

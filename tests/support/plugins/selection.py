@@ -1,12 +1,12 @@
 """The tests that a command line selects, and the defaults that suit such a run.
 
-pytest                  the core: quick tests that are marked `core` and not `timed`
-pytest DIR, -k WORD     the quick tests there, which are those not marked `slow`
+pytest                  the core: tests that are marked `core`, but not `timed` or `deep`
+pytest DIR, -k WORD     the gate's tests there, which are those not marked `deep`
 pytest FILE             every test in that file
-pytest --slow           every test
+pytest --deep           every test
+pytest --since COMMIT   only the deep tests that were added or changed since then
 """
 
-import json
 import re
 from collections import Counter
 from collections.abc import Generator
@@ -15,23 +15,25 @@ from typing import Any
 
 import pytest
 
+from tests.support.plugins.changed_tests import changed_names
+
 _DESELECTED_KEY = "left_out"
-"""The key under which a worker process reports how many slow tests it left out in each file."""
+"""The key under which a worker process reports how many deep tests it left out in each file."""
 
 _NAMED_FILES = pytest.StashKey[frozenset[Path]]()
-"""The files that are named next to a directory. Their slow tests run too."""
+"""The files on the command line. Their deep tests run too."""
 
-_slow_counts: Counter[str] = Counter()
-"""The number of slow tests that were left out, by file."""
+_deep_counts: Counter[str] = Counter()
+"""The number of deep tests that were left out, by file."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("sunrpc-kv")
-    group.addoption("--slow", action="store_true", help="also run the tests marked slow")
+    group.addoption("--deep", action="store_true", help="also run the tests marked deep")
     group.addoption(
         "--quick",
         action="store_true",
-        help="leave out the tests marked slow, and try fewer inputs (default for directories)",
+        help="try fewer inputs, and run deep tests only in named files (default for directories)",
     )
     group.addoption(
         "--core",
@@ -39,10 +41,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="run only the tests marked core, except timed ones (default without a path, -k or -m)",
     )
     group.addoption(
-        "--skipped",
-        type=Path,
-        metavar="PATH",
-        help="JSON list of tests that an earlier run skipped: run only these, and the slow ones",
+        "--since", metavar="COMMIT", help="run only the deep tests that differ from this commit"
     )
 
 
@@ -51,12 +50,11 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
     """Fill in the options that the command line leaves open. Each worker process does this too."""
     option = config.option
     paths = {Path(argument.partition("::")[0]).resolve() for argument in config.args}
-    files = frozenset(path for path in paths if not path.is_dir())
+    files = config.stash[_NAMED_FILES] = frozenset(path for path in paths if not path.is_dir())
     if files == paths:
         return (yield)
-    if not (option.slow or option.quick or re.match(r"(slow|exhaustive)\b", option.markexpr)):
+    if not (option.deep or option.quick or option.since or re.match(r"deep\b", option.markexpr)):
         option.quick = True
-        config.stash[_NAMED_FILES] = files
         has_filter = option.keyword or option.markexpr or getattr(option, "lf", False)
         option.core |= config.args_source is config.ArgsSource.TESTPATHS and not has_filter
     if option.reruns is None and not option.usepdb:
@@ -74,67 +72,53 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return (is_checked and b"pytest.mark.core" not in collection_path.read_bytes()) or None
 
 
-@pytest.hookimpl(tryfirst=True)  # before `-m` selects tests
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark as slow the exhaustive tests, and all but the first case of `slow_repetitions`."""
-    seen_functions: set[str] = set()
-    for item in items:
-        function = item.nodeid.partition("[")[0]
-        is_repetition = function in seen_functions and item.get_closest_marker("slow_repetitions")
-        seen_functions.add(function)
-        if is_repetition or item.get_closest_marker("exhaustive"):
-            item.add_marker("slow")
-
-
-@pytest.hookimpl(specname="pytest_collection_modifyitems", trylast=True)  # after `-k` and `-m`
-def pytest_select_tests(config: pytest.Config, items: list[pytest.Item]) -> None:
+@pytest.hookimpl(trylast=True)  # after `-k` and `-m`
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tests = list(filter(_is_in_core, items)) if config.getoption("core") else items
-    if path := config.getoption("skipped"):
-        tests = select_skipped(tests, json.loads(path.read_text()))
-    if config.getoption("quick"):
-        named_files = config.stash.get(_NAMED_FILES, ())
-        is_last_failed = config.getoption("lf", default=False)
-        failed_tests = config.cache.get("cache/lastfailed", {}) if is_last_failed else {}
-        slow_tests = {
+    if commit := config.getoption("since"):
+        tests = [
             test
             for test in tests
-            if test.get_closest_marker("slow")
-            and not (test.path in named_files or test.nodeid in failed_tests)
-        }
-        tests = [test for test in tests if test not in slow_tests]
-        _slow_counts.update(str(test.path) for test in slow_tests)
+            if test.get_closest_marker("deep")
+            and re.split(r"::|\[", test.nodeid)[1] in changed_names(test.path, commit)
+        ]
+    elif config.getoption("quick"):
+        left_out = set(filter(_is_left_out, tests))
+        tests = [test for test in tests if test not in left_out]
+        _deep_counts.update(str(test.path) for test in left_out)
     config.hook.pytest_deselected(items=list(set(items) - set(tests)))
     items[:] = tests
     if hasattr(config, "workeroutput"):
-        config.workeroutput[_DESELECTED_KEY] = dict(_slow_counts)
+        config.workeroutput[_DESELECTED_KEY] = dict(_deep_counts)
 
 
-def select_skipped(tests: list[pytest.Item], skipped: list[str]) -> list[pytest.Item]:
-    """Return the slow tests, and those in the list `skipped`, which may contain whole files."""
-    names = set(skipped)
-    return [
-        test
-        for test in tests
-        if test.get_closest_marker("slow")
-        or not names.isdisjoint({test.nodeid, test.nodeid.partition("::")[0]})
-    ]
+def _is_left_out(test: pytest.Item) -> bool:
+    """Return True for a deep test, unless its file is named, or `--last-failed` asks for it."""
+    config = test.config
+    if not test.get_closest_marker("deep") or test.path in config.stash[_NAMED_FILES]:
+        return False
+    is_last_failed = config.getoption("lf", default=False)
+    return not (is_last_failed and test.nodeid in config.cache.get("cache/lastfailed", {}))
 
 
 def _is_in_core(test: pytest.Item) -> bool:
-    return bool(test.get_closest_marker("core")) and not test.get_closest_marker("timed")
+    marker = test.get_closest_marker("core")
+    if marker is None or marker.args == (False,):
+        return False
+    return not (test.get_closest_marker("timed") or test.get_closest_marker("deep"))
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
     """Take the counts from a worker process. Several may have collected the same file."""
     for file, count in getattr(node, "workeroutput", {}).get(_DESELECTED_KEY, {}).items():
-        _slow_counts[file] = count
+        _deep_counts[file] = count
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if terminalreporter.config.getoption("core"):
         terminalreporter.write_line(
-            "ran only the core: `pytest DIR` runs the quick tests there, `pytest --slow` every test"
+            "ran only the core: `pytest DIR` runs more tests there, and `pytest --deep` every test"
         )
-    elif count := _slow_counts.total():
-        terminalreporter.write_line(f"left out {count} slow tests: --slow runs them too")
+    elif count := _deep_counts.total():
+        terminalreporter.write_line(f"left out {count} deep tests: --deep runs them too")

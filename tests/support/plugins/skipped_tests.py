@@ -19,7 +19,6 @@ class SkipReport:
     def __init__(self, accepted: frozenset[str] | None) -> None:
         self.accepted = accepted
         self.reasons: Counter[str] = Counter()
-        self.skipped_tests: list[str] = []
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._count(report)
@@ -30,7 +29,6 @@ class SkipReport:
     def _count(self, report: pytest.TestReport | pytest.CollectReport) -> None:
         if report.skipped and isinstance(report.longrepr, tuple):
             self.reasons[report.longrepr[2].removeprefix("Skipped: ")] += 1
-            self.skipped_tests.append(report.nodeid)
 
     def _unlisted_reasons(self) -> list[str]:
         if self.accepted is None:
@@ -40,12 +38,6 @@ class SkipReport:
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if self._unlisted_reasons() and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
-        cache = getattr(session.config, "cache", None)  # None with `-p no:cacheprovider`
-        if cache is None or hasattr(session.config, "workerinput"):
-            return
-        is_complete = session.exitstatus in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED}
-        if is_complete:
-            cache.set("skips/tests", self.skipped_tests)  # .ci/run reads this
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         reasons = self.reasons.most_common()

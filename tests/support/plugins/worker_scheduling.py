@@ -1,7 +1,7 @@
 """Distribution of the tests among worker processes.
 
 With pytest-xdist, each worker collects all tests, and gets the next file when it is idle. That
-suits long tests. For the quick ones, collecting eight times over would take a sixth of the run. So
+suits long tests. For cheap ones, collecting eight times over would take a sixth of the run. So
 there, each worker collects and runs only its own share of the files.
 """
 
@@ -151,7 +151,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     elif config.getoption("quick"):
         workers_per_cpu = 4  # most tests wait for other processes or clocks
     else:
-        workers_per_cpu = 3  # many slow tests keep several processes busy
+        workers_per_cpu = 3  # many deep tests keep several processes busy
     return min(workers_per_cpu * usable_cores(), 16)
 
 

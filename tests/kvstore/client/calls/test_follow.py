@@ -162,7 +162,7 @@ def test_close_ends_iteration_in_outage(cluster: Cluster, store: Any) -> None:
         assert pending.result(20) == []
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_follow_continues_after_restart_and_restore(tmp_path: Path, connect: Any) -> None:
     with processes.Cluster(tmp_path) as cluster, connect(cluster.servers, timeout=5.0) as store:
 

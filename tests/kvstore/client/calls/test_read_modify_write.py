@@ -178,7 +178,7 @@ def test_pause_after_conflict_leaves_time_for_next_attempt(
     assert pauses[0] <= 15
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("exactly_once", [True, False])
 def test_lost_reply_is_not_a_conflict(
     cluster: Cluster, connect: Connect, exactly_once: bool
@@ -279,7 +279,7 @@ with kvstore.connect(sys.argv[1], timeout=60) as store:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_processes_update_same_keys(real_cluster: processes.Cluster) -> None:
     results: list[Any] = []
     run_in_threads(*[lambda: results.append(python(PROGRAM, real_cluster.servers))] * 4)

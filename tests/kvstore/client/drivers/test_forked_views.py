@@ -107,7 +107,7 @@ next(generator)
 }
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 @pytest.mark.parametrize("program", PROGRAMS.values(), ids=PROGRAMS)
 def test_program(cluster: Cluster, program: str) -> None:
     result = python(COMMON + program, cluster.servers)

@@ -62,7 +62,7 @@ def default_abandon_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leases, "ABANDON_WAIT", ABANDON_WAIT)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("wait", WAITING_CALLS.values(), ids=WAITING_CALLS)
 def test_close_ends_waiting_calls(
     kvd: Kvd, connect: Connect, wait: Callable[[Any], object]
@@ -262,7 +262,7 @@ async def cancel_by_task_group(hold: Hold, rounds: int) -> None:
             raise OSError
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("cancel", [cancel_directly, cancel_by_timeout, cancel_by_task_group])
 def test_cancelled_task_completes_its_release(
     kvd: Kvd, cancel: Callable[[Hold, int], Coroutine[Any, Any, None]]
@@ -308,7 +308,7 @@ async def test_release_ends_despite_repeated_cancellations(kvd: Kvd) -> None:
         assert lease_id not in [info.lease async for info in store.leases()]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("rounds", range(ROUNDS))
 def test_lock_is_released_when_program_ends(kvd: Kvd, rounds: int) -> None:
     async def main() -> None:
@@ -401,7 +401,7 @@ async def revoke_leases(store: kvstore.AsyncStore) -> None:
             await asyncio.wait([task])
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("rounds", [0, 1, 2, 5])
 @pytest.mark.parametrize("operation", [hold_lock, lead, keep_lease, register, grant_lease])
 async def test_cancelled_task_leaves_no_lease(
@@ -495,7 +495,7 @@ OPERATIONS: dict[str, Callable[[kvstore.Store], object]] = {
             pytest.param(
                 operation,
                 1 if IS_SOAK else 7 if operation in {"lock", "put with ttl", "update"} else 2,
-                marks=pytest.mark.slow,
+                marks=pytest.mark.deep,
             )
             for operation in OPERATIONS
         ),
@@ -503,7 +503,7 @@ OPERATIONS: dict[str, Callable[[kvstore.Store], object]] = {
 )
 @pytest.mark.parametrize(
     "is_first",
-    [pytest.param(True, marks=pytest.mark.slow), False],
+    [pytest.param(True, marks=pytest.mark.deep), False],
     ids=["first call", "later call"],
 )
 def test_store_works_after_exception_at_any_moment(
@@ -544,7 +544,7 @@ def test_abandoned_change_does_not_block_session() -> None:
     assert session.lowest_unanswered() == first.sequence + 2
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.filterwarnings("ignore:unclosed")  # as above
 @pytest.mark.parametrize("method", ["put", "update"])
 def test_store_survives_real_signals(kvd: Kvd, method: str) -> None:

@@ -24,7 +24,7 @@ CLIENT = tuple(path for path in CODE if path.endswith("kvstore"))
 FOREVER = 600.0
 """A timeout or TTL in seconds that is longer than a test may take."""
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 @pytest.fixture

@@ -51,7 +51,7 @@ def test_tls_verifies_the_name_and_not_what_rpcbind_says(scene: Scene) -> None:
             scene.connect(scene.name_for("127.0.0.1"), tls=authority.client).get("k")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("rpcbind", [False, True])
 @scenario(on=MEMORY)
 def test_failed_lookup_suggests_a_port(scene: Scene, rpcbind: bool) -> None:

@@ -162,7 +162,7 @@ class HashingNode(program.GeneratedServer):
     [
         (b"h" * 32, 2, "equal", 0),
         (b"x" * 32, 2, "DIFFERENT", 1),
-        pytest.param(b"h" * 32, 3, "cannot be compared", 1, marks=pytest.mark.slow),
+        pytest.param(b"h" * 32, 3, "cannot be compared", 1, marks=pytest.mark.deep),
     ],
 )
 def test_hash_compares_all_members(
@@ -180,7 +180,7 @@ def test_hash_compares_all_members(
     assert result.stdout.decode().splitlines()[-1].startswith(verdict)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_hash_is_incomplete_if_member_is_down() -> None:
     def status(_: object) -> dict[str, Any]:
         return status_fields(members_at(first, "localhost:1"))
@@ -416,7 +416,7 @@ def test_status_shows_callers_and_changed_keys(tmp_path: Path) -> None:
     assert b"cannot read the cluster key" in wrong_key.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("command", ["status", "health", "hash"])
 def test_servers_are_queried_concurrently(command: str) -> None:
     """Hold every reply until all servers have been called, so that sequential queries fail."""
@@ -447,7 +447,7 @@ def _parse_nodes(output: bytes) -> list[Any]:
     return nodes
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_field_names_agree_between_commands(kvd: Kvd) -> None:
     """Check that table columns match JSON fields, and that all commands name fields alike."""
 

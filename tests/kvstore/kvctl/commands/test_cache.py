@@ -86,7 +86,7 @@ def stop_heartbeats(shared_keys: SharedKeys) -> None:
     shared_keys.writer.published.set_lease(0)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("options", "prepare", "reason"),
     [

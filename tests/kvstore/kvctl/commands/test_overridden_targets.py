@@ -27,7 +27,7 @@ def production(kvd: Kvd) -> Iterator[kvstore.Store]:
         yield store
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "words",
     [
@@ -54,7 +54,7 @@ def test_overridden_server_is_refused(kvd: Kvd) -> None:
     assert b"set KVCTL_SERVER for kvctl instead" in result.stderr
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "line",
     [

@@ -39,7 +39,7 @@ from tests.support.environment.other_users import stranger
 from tests.support.environment.ports import free_ports
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.needs("other users"), pytest.mark.slow]
+pytestmark = [pytest.mark.needs("other users"), pytest.mark.deep]
 
 PASSWORD = "a long test password"  # noqa: S105 (of a test)
 POLICY = f"""

@@ -27,13 +27,13 @@ def run(node: Kvd, http_port: int | None, policy_count: int, seed: int) -> None:
         assert access_run.counts[protocol, "denied"]
 
 
-@pytest.mark.parametrize("policy_count", [2, pytest.param(15, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("policy_count", [2, pytest.param(15, marks=pytest.mark.deep)])
 def test_single_node_follows_model(tmp_path: Path, policy_count: int) -> None:
     with ApiNode(tmp_path) as node:
         run(node, node.http_port, policy_count, seed=SEED)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_follower_follows_model(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, count=2)
     http_ports = dict(zip(cluster.nodes, free_ports(2), strict=True))
@@ -44,15 +44,15 @@ def test_follower_follows_model(tmp_path: Path) -> None:
         run(cluster.nodes[follower], http_ports[follower], policy_count=5, seed=1)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_node_on_etcd_follows_model(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path) as etcd, EtcdKvd(etcd) as node:
         run(node, http_port=None, policy_count=4, seed=4)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("mutant", MUTANTS)
-@pytest.mark.exhaustive
+@pytest.mark.deep
 def test_broken_rule_is_found(tmp_path: Path, mutant: str) -> None:
     node = ApiNode(tmp_path)
     node.program = [FORKED_PYTHON, "-m", "tests.kvstore.kvd.access.mutants", mutant]

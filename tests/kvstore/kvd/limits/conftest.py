@@ -1,4 +1,11 @@
-"""Nodes and clients for the tests of limits."""
+"""Nodes and clients for the tests of limits.
+
+Helpers in this directory:
+
+- `crowd.py`: `RawClient` and `LimitedNode` make thousands of calls or connections.
+- `page.py`: `documented` returns the numbers of `sizing.md`. A new numeric field or option needs a
+  row in `test_values.py`.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

@@ -11,7 +11,7 @@ from tests.kvstore.kvd.limits.crowd import LARGE_PUT, Connect, LimitedNode, clos
 from tests.kvstore.kvd.limits.page import documented
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 (MAX_CONNECTIONS,) = documented("connections")
 (PER_CONNECTION,) = documented("calls_per_connection")

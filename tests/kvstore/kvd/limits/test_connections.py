@@ -20,7 +20,7 @@ from tests.kvstore.kvd.limits.crowd import (
 )
 from tests.kvstore.kvd.limits.page import FILES, documented
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 (MAX_CONNECTIONS,) = documented("connections")
 

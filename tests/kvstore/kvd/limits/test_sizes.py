@@ -80,7 +80,7 @@ def test_longer_deadline_is_shortened(excess_ms: int) -> None:
     assert request.wait_deadline == seconds
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_excess_lease_is_rejected(node: LimitedNode, connect: Connect) -> None:
     (limit,) = documented("leases")
     client = connect(node)
@@ -98,7 +98,7 @@ def test_excess_lease_is_rejected(node: LimitedNode, connect: Connect) -> None:
     assert node.logged_limits() == ["leases"]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("value_size", [0, kv.KV_VALUE_MAX - 1000], ids=["count", "bytes"])
 def test_new_session_replaces_the_idlest(
     node: LimitedNode, connect: Connect, value_size: int

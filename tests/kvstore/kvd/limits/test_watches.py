@@ -14,7 +14,7 @@ POLICY = '[[allow]]\noperations = ["read", "write", "status"]\nprefixes = ["app/
 BATCH = 1000
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_excess_watch_is_rejected(node: LimitedNode) -> None:
     max_watches, max_per_caller = documented("watches")
     node.set_policy(POLICY)

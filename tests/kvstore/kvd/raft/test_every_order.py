@@ -10,7 +10,7 @@ from tests.kvstore.kvd.raft.explorer import Event, Scene
 from tests.kvstore.kvd.records import members
 from tests.simulation.mutants import MUTANTS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 ADD, REMOVE = raft.CONF_CHANGE_ADD_NODE, raft.CONF_CHANGE_REMOVE_NODE
 SCENES: list[Callable[[], int]] = []

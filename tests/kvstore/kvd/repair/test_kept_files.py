@@ -157,7 +157,7 @@ def check_backups_are_kept(node: Server, directory: Path, reason: str) -> None:
     assert files.keys() == old.keys()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_node_that_lost_its_data_replaces_no_backup(tmp_path: Path) -> None:
     with Kvd(tmp_path / "lost") as node:
         assert back_up(node, tmp_path / "backups") == ""
@@ -170,7 +170,7 @@ def test_node_that_lost_its_data_replaces_no_backup(tmp_path: Path) -> None:
         check_backups_are_kept(node, tmp_path / "backups", "it is from another cluster")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_etcd_that_lost_its_data_replaces_no_backup(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     with EtcdCluster(tmp_path) as etcd, EtcdKvd(etcd) as node:
@@ -195,7 +195,7 @@ def test_etcd_that_lost_its_data_replaces_no_backup(tmp_path: Path) -> None:
             check_backups_are_kept(node, backups, "it is from another cluster")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_revision_of_etcd_snapshot_is_read(tmp_path: Path) -> None:
     def check() -> None:
         etcd.ctl("snapshot", "save", str(path))

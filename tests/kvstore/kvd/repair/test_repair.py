@@ -334,7 +334,7 @@ def test_directories_of_two_clusters_are_rejected(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_backup_is_compared_with_directories(tmp_path: Path) -> None:
     with Kvd(tmp_path / "node") as node:
         node.ctl("put", "a", "1")
@@ -378,7 +378,7 @@ def test_backup_fills_gap_in_log(tmp_path: Path) -> None:
         assert read_state(merged).keys == 60
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_repair_from_one_of_three_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         with kvstore.connect(cluster.servers, timeout=60) as store:
@@ -438,7 +438,7 @@ def test_repair_from_one_of_three_nodes(tmp_path: Path) -> None:
         assert kvctl("put", "k", "goes on", server=node.server).returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_repair_with_new_addresses(tmp_path: Path) -> None:
     with Kvd(tmp_path / "old") as node:
         assert kvctl("put", "k", "v", server=node.server).returncode == 0
@@ -460,7 +460,7 @@ def test_repair_with_new_addresses(tmp_path: Path) -> None:
             new_node.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_member_that_only_the_log_knows_keeps_its_id(tmp_path: Path) -> None:
     with Kvd(tmp_path / "old", "--id=4") as node:
         node.ctl("put", "k", "v")
@@ -476,7 +476,7 @@ def test_directory_without_node_data_is_rejected(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_log_of_newer_release_is_rejected(tmp_path: Path) -> None:
     with Kvd(tmp_path / "old", "--id=1") as node:
         assert kvctl("put", "k", "v", server=node.server).returncode == 0

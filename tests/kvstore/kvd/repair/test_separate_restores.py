@@ -7,7 +7,7 @@ import pytest
 from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 ADVICE = "run kvctl snapshot restore only once"
 

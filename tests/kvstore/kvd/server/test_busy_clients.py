@@ -11,7 +11,7 @@ from benchmarks.store.load_run import record
 from tests.kvstore.cluster import Cluster, kvctl, started, within
 from tests.kvstore.kvd.service.calls import PROCEDURES, arguments
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 BUSY_CLIENT = """
 # A call begins with its record mark and its xid, four bytes each.

@@ -73,7 +73,7 @@ def test_node_that_is_no_client_needs_only_server_usage() -> None:
     assert "does not allow serverAuth;" in rejection(*own_files)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("options", [(), ("--check",)])
 def test_kvd_fails_with_wrong_usage(tmp_path: Path, options: tuple[str, ...]) -> None:
     code, errors = Kvd(tmp_path / "node", *tls_flags(issue(ONLY_SERVER)), *options).run_to_exit()
@@ -81,7 +81,7 @@ def test_kvd_fails_with_wrong_usage(tmp_path: Path, options: tuple[str, ...]) ->
     assert "get one with extendedKeyUsage=serverAuth,clientAuth" in errors
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_wrong_renewal_keeps_old_certificate(tmp_path: Path) -> None:
     def install(tls: TlsOptions) -> TlsOptions:
         cert, key = shutil.copy(tls.cert, tmp_path / "crt"), shutil.copy(tls.key, tmp_path / "key")

@@ -142,7 +142,7 @@ def is_serving(node: Kvd) -> bool:
     return kvctl("--timeout=5", "get", "k", server=node.server).returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_copy_is_rejected_while_node_runs(tmp_path: Path, role: str) -> None:
     with Cluster(tmp_path) as cluster:
@@ -162,7 +162,7 @@ def test_copy_is_rejected_while_node_runs(tmp_path: Path, role: str) -> None:
         assert within(60, lambda: not alarm_messages(cluster, node))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_copy_is_rejected_while_node_is_frozen(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         put(cluster, "before")
@@ -180,7 +180,7 @@ def test_copy_is_rejected_while_node_is_frozen(tmp_path: Path) -> None:
         assert within(30, lambda: is_serving(cluster.nodes[node]))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_moved_directory_replaces_old_one(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         put(cluster, "before")
@@ -206,7 +206,7 @@ def test_moved_directory_replaces_old_one(tmp_path: Path) -> None:
         assert within(30, lambda: is_serving(new))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_old_copy_of_directory_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         put(cluster, "before")
@@ -228,7 +228,7 @@ def test_old_copy_of_directory_is_rejected(tmp_path: Path) -> None:
         assert OLD_COPY_MESSAGE in error
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_copy_replaces_only_unreachable_node(tmp_path: Path) -> None:
     with remote_cluster(tmp_path) as cluster:
         put(cluster, "before")

@@ -273,7 +273,7 @@ def check_gets_without_quorum(connected: ConnectedCluster) -> None:
         assert [get().result.code for get in gets[:-1]] == [kv.KV_NOT_FOUND, kv.KV_STALE]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_fast_path_gives_the_same_replies(tmp_path: Path) -> None:
     with (
         connect_cluster(tmp_path / "fast") as fast,

@@ -47,7 +47,7 @@ from tests.support.environment.certificates import authority
 from tests.support.environment.ports import free_ports
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 REPETITIONS = 4
 LARGE_VALUE = bytes(300_000)
@@ -455,7 +455,7 @@ STORE_USES |= by_name(backup, abandoned_backup, pages)
 USES = SOCKET_USES | TLS_USES | API_USES | STORE_USES
 
 
-@pytest.mark.exhaustive
+@pytest.mark.deep
 @pytest.mark.parametrize("use", SOCKET_USES | API_USES | by_name(calls))
 def test_node_without_tls_frees(plain: Kvd, use: str) -> None:
     assert_freed([plain], partial(USES[use], plain))

@@ -15,7 +15,7 @@ from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import Cluster, Kvd, limited_memory, resident_memory, small_disk, within
 from tests.kvstore.kvd.service.calls import PROCEDURES, arguments
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 MIB = 1 << 20
 DATA = os.urandom(1_000_000)

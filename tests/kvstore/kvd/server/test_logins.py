@@ -220,7 +220,7 @@ def test_password_is_not_sent_without_tls(tls: Any) -> None:
         settings.for_node("192.0.2.1:9001", seconds=1)  # a node has named it as the leader
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_account_works_at_followers_and_after_failover(tmp_path: Path) -> None:
     (file := tmp_path / "policy.toml").write_text(policy() + PUBLIC_STATUS)
     with Cluster(tmp_path, f"--initial-policy={file}") as cluster:

@@ -10,7 +10,7 @@ import kvstore
 from tests.docs.pages import page, section, typed_commands
 from tests.kvstore.cluster import ENVIRONMENT, READY_WITHIN, Cluster, Kvd, kvctl, run, within
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 ORDERS = 50
 

@@ -25,7 +25,7 @@ from tests.kvstore.cluster import (
 from tests.kvstore.kvd.corrupting_node import CORRUPTED_KEY
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 CORRUPTING_NODE = [FORKED_PYTHON, "-m", "tests.kvstore.kvd.corrupting_node"]
 
 

@@ -24,7 +24,7 @@ def is_reachable(operator: Admin, node: int) -> bool:
     return members[node].reachable
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_single_node_with_peers_keeps_its_data(tmp_path: Path) -> None:
     """The test follows the advice of the node, and then that of kvctl."""
     with Kvd(tmp_path / "first") as first:
@@ -49,7 +49,7 @@ def test_single_node_with_peers_keeps_its_data(tmp_path: Path) -> None:
             first.wait_for("membership change: node 2 is now removed")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_member_without_directory_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.leader()
@@ -74,7 +74,7 @@ def test_member_without_directory_is_rejected(tmp_path: Path) -> None:
                 store.put("still", "here")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_member_without_log_is_rejected(tmp_path: Path) -> None:
     """Delete only the log.
 
@@ -95,7 +95,7 @@ def test_member_without_log_is_rejected(tmp_path: Path) -> None:
                 (tmp_path / "node-3" / "member").unlink()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_removed_leader_transfers_leadership(tmp_path: Path, count: int, role: str) -> None:
@@ -115,7 +115,7 @@ def test_removed_leader_transfers_leadership(tmp_path: Path, count: int, role: s
             store.put("still", "led")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_second_learner_waits_for_first(tmp_path: Path) -> None:
     ports = free_ports(2)
     with Kvd(tmp_path / "node-1", "--id=1") as only, only.operator() as operator:
@@ -134,7 +134,7 @@ def test_second_learner_waits_for_first(tmp_path: Path) -> None:
             assert len(operator.add_member(f"localhost:{ports[1]}").members) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_stopping_node_replicates_acknowledged_changes(tmp_path: Path) -> None:
     """Repeatedly stop the only voter during puts. The learner has no other source for them."""
     (port,) = free_ports(1)
@@ -166,7 +166,7 @@ def test_stopping_node_replicates_acknowledged_changes(tmp_path: Path) -> None:
                 only.start()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_new_member_accepts_older_snapshot(tmp_path: Path) -> None:
     """Check that a new member accepts an existing snapshot, since creating one is slow."""
     (port,) = free_ports(1)
@@ -215,7 +215,7 @@ def replace(
     change_members(cluster, "promote", str(new))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_node_learns_removal_after_all_hosts_change(
     tmp_path: Path,
 ) -> None:
@@ -238,7 +238,7 @@ def test_node_learns_removal_after_all_hosts_change(
             )
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_idle_client_survives_replaced_hosts(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, kvstore.connect(cluster.servers, timeout=20) as idle_store:
         members = idle_store._driver.members  # noqa: SLF001 (no public API exposes this)
@@ -253,7 +253,7 @@ def test_idle_client_survives_replaced_hosts(tmp_path: Path) -> None:
             node.start()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_member_list_with_and_without_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.leader()
@@ -282,7 +282,7 @@ def erase_log_from(directory: Path, value: bytes) -> None:
     segment.write_bytes(data[:offset].ljust(len(data), b"\0"))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_follower_with_truncated_log_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path, "--no-rpcbind") as cluster:
         follower = cluster.followers()[0]
@@ -368,7 +368,7 @@ def test_new_member_on_old_directory_names_its_owner(tmp_path: Path) -> None:
     assert f"a node that {REMOVAL_MESSAGE}" in new_member.run_to_exit()[1]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_running_member_learns_of_removal(tmp_path: Path) -> None:
     with three_nodes(tmp_path) as (cluster, removed_id, port):
         remove(cluster, removed_id)
@@ -377,7 +377,7 @@ def test_running_member_learns_of_removal(tmp_path: Path) -> None:
             store.put("the others", "go on")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_stopped_member_learns_of_removal_at_start(
     tmp_path: Path,
 ) -> None:
@@ -391,7 +391,7 @@ def test_stopped_member_learns_of_removal_at_start(
         check_removal_is_reported(node, port)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("also_restarted", [False, True])
 def test_restarted_cluster_removes_no_member(tmp_path: Path, *, also_restarted: bool) -> None:
     """Restart nodes while there is no leader. No node may conclude that it was removed."""

@@ -10,7 +10,7 @@ from tests.faults.network import PORT, Network, RemoteKvd, address, thread_on
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 def start_error(node: Kvd) -> tuple[int, str]:

@@ -84,7 +84,7 @@ def test_status_needs_no_free_descriptor(tmp_path: Path) -> None:
         assert "Traceback" not in node.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_waiting_node_is_live_but_not_ready(tmp_path: Path) -> None:
     (http_port,) = free_ports(1)
     cluster = Cluster(tmp_path, count=2)
@@ -110,7 +110,7 @@ def test_waiting_node_is_live_but_not_ready(tmp_path: Path) -> None:
         assert 'kvd_member_reachable{node="2"} 1.0' in fetch(http_port, "/metrics")[1]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_unusable_files_are_named(tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.write_text("no key")
@@ -124,7 +124,7 @@ def test_unusable_files_are_named(tmp_path: Path) -> None:
         assert message in error
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_forwarded_call_keeps_request_id(tmp_path: Path) -> None:
     with Cluster(tmp_path, "--log-level=DEBUG", "--log-format=json") as cluster:
         leader = cluster.leader()
@@ -144,7 +144,7 @@ def test_forwarded_call_keeps_request_id(tmp_path: Path) -> None:
         assert puts[node]["latency_ms"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("address", ["0.0.0.0", "[::]"])
 def test_exposed_node_without_policy_warns(tmp_path: Path, address: str) -> None:
     (port,) = free_ports(1)
@@ -155,7 +155,7 @@ def test_exposed_node_without_policy_warns(tmp_path: Path, address: str) -> None
     assert "are not encrypted" in warnings
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_leader_change_is_logged(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, "--log-format=json") as cluster,
@@ -213,7 +213,7 @@ def call_as_user(uid: int, server: str) -> list[list[str]]:
     return [line.split(" ", 2) for line in result.stdout.splitlines()]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(("uid", "transport"), [(NOBODY, "unix"), (NOBODY, "tcp"), (0, "tcp")])
 def test_claimed_uid_gives_no_operator_access(
     servers: dict[str, str], uid: int, transport: str
@@ -427,7 +427,7 @@ def check_made_up_replies(browser: Chrome) -> None:
     check_sizes(browser)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_status_page_during_leader_failure(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)

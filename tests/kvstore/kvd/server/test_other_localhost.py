@@ -45,7 +45,7 @@ def can_listen(host: str, port: int, *options: int) -> bool:
     return True
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "hosts", ["0.0.0.0", "127.0.0.1", "::", "::1", "", "0.0.0.0 ::0", ":: 127.0.0.2"]
 )
@@ -68,7 +68,7 @@ def test_stranger_cannot_listen_beside_node(tmp_path: Path, hosts: str) -> None:
         assert node.ctl("get", "k") == b"v\n"
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("host", "other"),
     [("0.0.0.0", "::1"), ("::", "127.0.0.1"), ("localhost", "::1"), ("localhost", "127.0.0.1")],
@@ -117,7 +117,7 @@ async def test_other_addresses_of_advertised_name_are_reserved(
             assert can_listen("127.0.0.3", port, socket.SO_REUSEADDR) == is_behind_proxy
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_port_0_is_reserved(tmp_path: Path) -> None:
     with Kvd(tmp_path, "--listen=tcp://127.0.0.1:0") as node:
         assert not can_listen("::1", node.port)

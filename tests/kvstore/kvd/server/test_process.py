@@ -166,7 +166,7 @@ def test_node_survives_sighup(tmp_path: Path) -> None:
         assert kvctl("put", "k", "v", server=node.server).returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_member_list_waits_for_starting_node(waiting_node: Kvd, tmp_path: Path) -> None:
     result = kvctl("--timeout=5", "member", "list", server=waiting_node.server)
     assert result.returncode == ExitCode.UNAVAILABLE
@@ -186,7 +186,7 @@ def record(message: str, **fields: Any) -> logging.LogRecord:
     return log_record
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @given(st.text(), st.dictionaries(st.sampled_from(FIELDS), st.text() | st.integers()))
 def test_json_log_is_one_object_per_line(message: str, fields: dict[str, Any]) -> None:
     line = JsonLines(node_id=4).format(record(message, **fields))

@@ -13,7 +13,7 @@ from kvstore.kvd.service.recent_changes import MAX_AGE
 from tests.kvstore.cluster import KEY_FILE, Cluster, kvctl, within
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdNodes
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 POLICY = """
 [[allow]]

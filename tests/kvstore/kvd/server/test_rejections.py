@@ -22,7 +22,7 @@ from tests.kvstore.kvd.garbage_counting_node import FULL, LARGE_BYTES, count_obj
 from tests.kvstore.kvd.service.calls import arguments, header
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 REPETITIONS = 8
 VALUE = bytes(50_000)

@@ -20,7 +20,7 @@ from tests.kvstore.kvd.registered_kvd import PROGRAM, RegisteredKvd, registratio
 from tests.support.environment.certificates import authority
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 PORTS = (9001, 9002, 9003)
 

@@ -28,7 +28,7 @@ def fill(store: kvstore.Store, prefix: str, count: int = MANY) -> None:
         txn.commit()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_large_prefix_is_deleted(cluster: Cluster, store: kvstore.Store) -> None:
     store.put("l", "")
     fill(store, "kept/", count=3)
@@ -40,7 +40,7 @@ def test_large_prefix_is_deleted(cluster: Cluster, store: kvstore.Store) -> None
     assert store.txn().when("large/000000", create_revision=0).commit().succeeded
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_large_delete_skips_locks(store: kvstore.Store) -> None:
     fill(store, "A/")
     lease = store.lease_grant(600.0).lease
@@ -55,7 +55,7 @@ def test_large_delete_skips_locks(store: kvstore.Store) -> None:
     store.lease_revoke(lease)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_interrupted_large_delete_can_be_repeated(cluster: Cluster, store: kvstore.Store) -> None:
     fill(store, "half/")
     progress: list[int] = []
@@ -109,7 +109,7 @@ def seconds_until_gone(servers: str, deadline: float) -> tuple[float, float]:
     return time.monotonic() - deadline, slowest
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_many_leases_expire_together(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         start = time.monotonic()
@@ -142,7 +142,7 @@ def churn(store: kvstore.Store, times: int = 30) -> None:
     store.put("busy", "x")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_blocking_watch_survives_compaction(kvd: Kvd) -> None:
     with kvstore.connect(kvd.server) as store, store.watch(prefix="quiet/") as watch:
         batches: list[tuple[bytes, ...]] = []
@@ -164,7 +164,7 @@ def test_blocking_watch_survives_compaction(kvd: Kvd) -> None:
         assert [event.item.value for event in before.poll(60)] == [b"2"]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_watch_position_survives_compaction(kvd: Kvd) -> None:
     """Copy the position from each reply into the next call, as a C program does."""
     watched = single(b"calm")
@@ -184,7 +184,7 @@ def test_watch_position_survives_compaction(kvd: Kvd) -> None:
             churn(store)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_watch_reports_missed_events(kvd: Kvd) -> None:
     with kvstore.connect(kvd.server) as store:
         for change in (lambda: store.put("loud", "x"), lambda: store.delete("loud")):

@@ -28,7 +28,7 @@ from tests.support.environment.kerberos_realm import ALICE, Realm
 from tests.support.environment.ports import free_ports
 from tests.support.plugins.machine import require
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 _ALL_PACKETS = socket.htons(3)
 """ETH_P_ALL, see packet(7)."""

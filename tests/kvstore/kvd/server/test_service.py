@@ -48,7 +48,7 @@ def test_kvd_accepts_shipped_options(tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("other users")
-@pytest.mark.slow
+@pytest.mark.deep
 def test_service_runs_as_another_user(tmp_path: Path) -> None:
     as_service_user = as_user(UID)
     (port,) = free_ports(1)
@@ -83,7 +83,7 @@ def test_service_runs_as_another_user(tmp_path: Path) -> None:
     assert {path.stat().st_uid for path in state.rglob("*")} == {UID}
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_unit_allows_system_calls_of_node(tmp_path: Path) -> None:
     """Compare the system calls of a node with the unit's SystemCallFilter."""
     if not shutil.which("strace") or not shutil.which("systemd-analyze"):

@@ -335,7 +335,7 @@ def test_cache_metrics(tmp_path: Path) -> None:
     assert set(numbers) >= {f"kvd_cache_{name}_total" for name in ("hits", "misses", "evictions")}
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_fallbacks_are_reported(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Kvd(tmp_path / "node", f"--http-port={port}") as node:
@@ -375,7 +375,7 @@ def remove(segment: str, part: str) -> None:
             (SHARED / f"{segment[1:]}{end}").unlink()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("part", ["", "-side", "both"])
 def test_removed_segment_is_replaced(tmp_path: Path, part: str) -> None:
     node = Kvd(tmp_path / "node")
@@ -409,7 +409,7 @@ def test_removed_segment_is_replaced(tmp_path: Path, part: str) -> None:
     assert not cluster_files(after)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_segment_replacement_is_retried(tmp_path: Path) -> None:
     """Check that a node without shared memory keeps serving, and logs the loss and recovery."""
     with node_above_file_limit(tmp_path / "node") as node:
@@ -433,7 +433,7 @@ def test_segment_replacement_is_retried(tmp_path: Path) -> None:
     assert not cluster_files(before)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("part", ["", "-side"])
 def test_next_start_removes_partial_segment(tmp_path: Path, part: str) -> None:
     node = Kvd(tmp_path / "node")
@@ -453,7 +453,7 @@ def test_killed_test_cluster_leaves_no_segment(tmp_path: Path) -> None:
     assert not semaphores(segment)
 
 
-@pytest.mark.parametrize("engine", ["raft", pytest.param("etcd", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("engine", ["raft", pytest.param("etcd", marks=pytest.mark.deep)])
 def test_status_page_lists_slowly_read_key(tmp_path: Path, engine: str) -> None:
     """Read only while the page takes no samples, which is when most slow reads happen."""
     (http_port,) = free_ports(1)

@@ -16,7 +16,7 @@ from tests.kvstore.cluster import Kvd
 from tests.support.environment.network_namespaces import command, run_in_process
 
 
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("setup", "mode"),
     [

@@ -115,7 +115,7 @@ def test_status_lists_all_members(cluster: Cluster) -> None:
         ]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_put_without_quorum_names_missing_members(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.leader()
@@ -139,7 +139,7 @@ def test_put_without_quorum_names_missing_members(tmp_path: Path) -> None:
             assert read.header.age_ms > 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_put_waits_for_starting_nodes(tmp_path: Path) -> None:
     """Start the last node late, as on a busy host. The put must wait for it, without a warning."""
     cluster = Cluster(tmp_path)
@@ -155,7 +155,7 @@ def test_put_waits_for_starting_nodes(tmp_path: Path) -> None:
         assert result.stdout.startswith(b"OK (replicated to ")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("hops", [0, 1])
 def test_isolated_node_fails_calls_early(tmp_path: Path, hops: int) -> None:
     with Cluster(tmp_path) as cluster:
@@ -182,7 +182,7 @@ def test_isolated_node_fails_calls_early(tmp_path: Path, hops: int) -> None:
             assert time.monotonic() - call_start < 25.0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_client_of_follower_survives_leader_failure(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.leader()

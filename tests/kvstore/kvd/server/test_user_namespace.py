@@ -10,7 +10,7 @@ from kvstore.kvd.access.policy import is_own_uid
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl, run
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]
+pytestmark = [pytest.mark.deep, pytest.mark.needs("namespaces")]
 
 POLICY = f"""
 [[allow]]

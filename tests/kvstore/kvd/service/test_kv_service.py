@@ -129,7 +129,7 @@ def test_oversized_field_gets_garbage_args(kvd: Kvd, field: str) -> None:
         assert connection.call(procedure, packed, 5.0).result.code == kv.KV_OK
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_long_ranges_leave_room_for_other_calls(kvd: Kvd) -> None:
     put, many = PROCEDURES["KV_PUT"], range_op(prefix(b"many/"), want=kv.KV_WANT_COUNT)
     count_args = arguments("KV_RANGE", head=header(deadline_ms=60_000), range=many)

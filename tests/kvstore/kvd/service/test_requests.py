@@ -117,7 +117,7 @@ def test_log_omits_keys_under_a_policy(caplog: pytest.LogCaptureFixture) -> None
     assert line.startswith("slow request: KV_GET from tcp ")
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_put_that_waits_for_majority_is_logged(tmp_path: Path) -> None:
     with Cluster(tmp_path, "--slow-request=200ms", "--log-format=json") as cluster:
         leader = cluster.nodes[cluster.leader()]

@@ -136,7 +136,7 @@ def test_scenario_without_faults() -> None:
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
     ("fault", "error", "min_steps"),
-    [pytest.param("crash_in", Crash, 40, marks=pytest.mark.slow), ("sync_fails_in", OSError, 9)],
+    [pytest.param("crash_in", Crash, 40, marks=pytest.mark.deep), ("sync_fails_in", OSError, 9)],
     ids=["crash", "failing sync"],
 )
 def test_failure_of_any_call(
@@ -354,7 +354,7 @@ def _write_and_finish(receiver: ReceivedSnapshotFile, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("mask", [0x01, 0xFF])
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 def test_changed_byte_is_detected(mask: int) -> None:
     for offset in range(len(THIRD_BYTES)):
         disk = FaultyDisk(1)

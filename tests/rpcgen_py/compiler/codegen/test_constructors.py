@@ -169,7 +169,7 @@ sent.unit = "amperes"  # wrong
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("dev extra")
 @pytest.mark.parametrize("checker", CHECKERS)
 def test_type_checkers_accept_same_arguments(tmp_path: Path, checker: str) -> None:

@@ -129,7 +129,7 @@ def test_comments_with_any_characters(compile_text: CompileText) -> None:
     assert "ABCDEFG" in module.s.__doc__
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("dev extra")
 def test_generated_modules_pass_mypy(generated_modules: Path, tmp_path: Path) -> None:
     packages = sorted(path for path in generated_modules.iterdir() if path.is_dir())
@@ -176,7 +176,7 @@ def test_deep_nesting_is_broken_only_within_the_width() -> None:
     assert max(len(line) - len(line.lstrip()) for line in lines) == line_breaks.WIDTH
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_output_is_reproducible(tmp_path: Path) -> None:
     """Compile the same files in two processes, with different directories and hash seeds."""
     outputs = []

@@ -58,7 +58,7 @@ LISTS_BY_NODE = [("plain", _plain_list), ("named", _named_list), ("linked", _lin
 """Each node type, with a function that builds a list of that type."""
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @covers_mapping_rows("`struct n { ...; n *next; }`, also by `typedef n *p`")
 @pytest.mark.parametrize(("name", "build"), LISTS_BY_NODE)
 def test_long_lists_with_small_stack(

@@ -90,7 +90,7 @@ async def use(handler: LAB_1AsyncServer, context: Context) -> str:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.needs("dev extra")
 @pytest.mark.parametrize("checker", CHECKERS)
 def test_calls_and_handlers_are_checked(tmp_path: Path, checker: str) -> None:

@@ -293,7 +293,7 @@ class RandomCode:
         return lines
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("header", ["own.h", "hidden/config.h"])
 def test_random_constants_have_value_of_gcc_or_none(tmp_path: Path, header: str) -> None:
     programs = [RandomCode(seed) for seed in range(60)]

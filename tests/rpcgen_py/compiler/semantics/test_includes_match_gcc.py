@@ -92,7 +92,7 @@ def our_size(inputs: list[str], include_dirs: list[str]) -> int | None:
     return None if any(warning.is_ambiguity for warning in unit.warnings) else probe.type.size
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(("header", "form"), [*itertools.product(HEADERS, ('"{}"', "<{}>"))])
 def test_random_layouts(
     header: str, form: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -315,7 +315,7 @@ def libvirt_names(directory: Path) -> list[str]:
     return members + re.findall(r"^#define (VIR_\w+) [(\d]", macros, re.MULTILINE)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_libvirt_constants_match_gcc(tmp_path: Path) -> None:
     if not (SYSTEM / LIBVIRT[0]).exists():
         pytest.skip("needs libvirt-dev")
@@ -327,7 +327,7 @@ def test_libvirt_constants_match_gcc(tmp_path: Path) -> None:
     assert values == values_from_gcc(names, [f"<{header}>" for header in LIBVIRT], tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_system_constants_match_gcc(tmp_path: Path) -> None:
     headers = ["sys/param.h", "netinet/in.h", "limits.h", "stdint.h", "errno.h", "fcntl.h"]
     names = ["MAXPATHLEN", "MAXHOSTNAMELEN", "SOCK_DGRAM", "IPPROTO_UDP", "LONG_MAX", "INTPTR_MAX"]
@@ -338,7 +338,7 @@ def test_system_constants_match_gcc(tmp_path: Path) -> None:
     assert values == values_from_gcc(names, [f"<{header}>" for header in headers], tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_documented_example_compiles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if not (SYSTEM / LIBVIRT[0]).exists():
         pytest.skip("needs libvirt-dev")

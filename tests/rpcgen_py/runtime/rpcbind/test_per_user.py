@@ -124,7 +124,7 @@ SUCCESS_V2 = (0, '{"status": 0, "value": 8}\n', "")
 """The results of `User.call_add` for both versions, if the client finds the server."""
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_server_starts_portmapper(user: User) -> None:
     server = user.serve(1)
     assert user.call_add() == SUCCESS
@@ -142,7 +142,7 @@ def test_server_starts_portmapper(user: User) -> None:
     assert list(user.outside_path(user.socket).parent.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_portmapper_stops_after_killed_servers(alice: User) -> None:
     first, second = alice.serve(1), alice.serve(2)
     first.kill()
@@ -157,7 +157,7 @@ def test_portmapper_stops_after_killed_servers(alice: User) -> None:
     wait_for_portmapper_exit(alice)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_users_have_separate_portmappers(private_host: PrivateHost, alice: User) -> None:
     bob, root = User(private_host, BOB, Path("/run")), User(private_host, 0, Path("/run"))
     alice.serve(1)
@@ -168,7 +168,7 @@ def test_users_have_separate_portmappers(private_host: PrivateHost, alice: User)
     assert len(portmappers(private_host)) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_simultaneous_servers_share_one_portmapper(alice: User) -> None:
     servers = [
         alice.private_host.start(*alice.command("python", *OLD_SERVER_ARGUMENTS, str(version)))
@@ -180,7 +180,7 @@ def test_simultaneous_servers_share_one_portmapper(alice: User) -> None:
     assert (alice.call_add(1), alice.call_add(2)) == (SUCCESS, SUCCESS_V2)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_killed_portmapper_is_replaced(alice: User) -> None:
     first = alice.serve(1)
     (killed,) = portmappers(alice.private_host)
@@ -195,7 +195,7 @@ def test_killed_portmapper_is_replaced(alice: User) -> None:
     wait_for_portmapper_exit(alice)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_hanging_portmapper_is_reported(alice: User) -> None:
     alice.serve(1)
     (portmapper,) = portmappers(alice.private_host)
@@ -207,7 +207,7 @@ def test_hanging_portmapper_is_reported(alice: User) -> None:
     assert alice.call_add() == SUCCESS
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("mode", [0o777, 0o750])
 def test_shared_directory_is_rejected(alice: User, mode: int) -> None:
     directory = alice.outside_path(alice.socket).parent
@@ -263,7 +263,7 @@ def test_modules_in_current_directory_are_not_run(alice: User) -> None:
     assert not (alice.outside_path(alice.temporary) / "sprung").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_portmapper_runs_in_foreground(alice: User) -> None:
     """Start the portmapper in the foreground, where it keeps running even without servers."""
     line = alice.command("rpcgen-py", "portmapper", "--per-user")

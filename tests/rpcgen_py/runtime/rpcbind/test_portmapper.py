@@ -173,7 +173,7 @@ def test_invalid_entry_of_version_2_is_rejected(
         assert connection.submit(rpcb.PMAP_VERS.PMAPPROC_SET, entry).result() is False
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_full_table_still_serves_lookups(addresses: list[Address]) -> None:
     unix, tcp, udp = addresses
     with Rpcbind(unix) as rpcbind:

@@ -86,7 +86,7 @@ def needs(name: str) -> pytest.MarkDecorator:
 
 @needs("gevent")
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 def test_server_and_clients_under_gevent(transport: str) -> None:
     """Run a server under gevent. Idle clients must not occupy workers, and timeouts must work."""
     assert run(UNDER_GEVENT, f"{transport}://127.0.0.1:0") == "done\n"
@@ -289,7 +289,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("transport", WITH_TLS)
 @pytest.mark.parametrize(
     "code", [FORK_WITH_BLOCKING_CLIENT, FORK_WITH_ASYNCIO_CLIENT], ids=["blocking", "asyncio"]

@@ -76,7 +76,7 @@ def call_core(case: Case, pieces: list[bytes]) -> int:
 
 
 @every_case
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 def test_core_with_data_split_at_every_byte(case: Case) -> None:
     for trailing_data in TRAILING_DATA:
         data = case.stream + trailing_data
@@ -112,7 +112,7 @@ class Script:
                     time.sleep(0.0005)  # so that the client receives the pieces one by one
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @every_case
 def test_streams_in_pieces(connect: Connecting, case: Case) -> None:
     """Send each case whole, split, and followed by other data. The next call must work, too."""

@@ -50,7 +50,7 @@ def compare_with_etcd(*options: str) -> tuple[int, str]:
     return process.returncode, output
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_answers_are_those_of_etcd() -> None:
     exit_code, output = compare_with_etcd("--requests=2500", f"--seed={SEED}")
     if exit_code:
@@ -59,9 +59,9 @@ def test_answers_are_those_of_etcd() -> None:
         operation_counts[name] += int(count.replace(",", ""))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("mutant", COMPLAINTS)
-@pytest.mark.exhaustive
+@pytest.mark.deep
 def test_mutant_is_detected(mutant: str) -> None:
     exit_code, output = compare_with_etcd("--requests=2500", "--seed=3", f"--mutant={mutant}")
     assert exit_code == 1, output

@@ -19,7 +19,7 @@ from tests.kvstore.kvd.api.etcd_compat.attacks import ATTACKS, LARGE_KEY, SMALL_
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster, encode, post
 from tests.support.plugins.machine import require
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 MAX_GROWTH = {"stranger": 50 << 20, "tenant": 300 << 20}
 """Bytes by which the leader may grow. SECURITY.md has these numbers."""

@@ -87,7 +87,7 @@ def damage(data: bytes, seed: int) -> Iterator[bytes]:
     yield bytes(damaged[cut:])
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("make_requests", [http1, http2])
 async def test_damaged_requests_leave_nothing_behind(
     make_requests: Callable[[], bytes], caplog: pytest.LogCaptureFixture

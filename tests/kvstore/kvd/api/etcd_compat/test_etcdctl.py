@@ -13,7 +13,7 @@ from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster, ApiNode, encode,
 from tests.support.environment.certificates import authority
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.deep,
     pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl"),
 ]
 

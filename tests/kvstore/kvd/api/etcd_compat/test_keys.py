@@ -181,7 +181,7 @@ def test_both_branches_may_change_a_key(node: ApiNode) -> None:
     assert node.call("kv/txn", success=[inner], failure=[put(b"d/1")])["succeeded"]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_only_a_page_ends_early(node: ApiNode) -> None:
     count = MAX_RESPONSE // 1_000_000 + 1
     with kvstore.connect(node.server, timeout=60) as store:
@@ -197,7 +197,7 @@ def test_only_a_page_ends_early(node: ApiNode) -> None:
     assert "set a limit" in error_message(node, "kv/txn", success=operations)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_follower_has_the_changes_that_it_acknowledged(cluster: ApiCluster) -> None:
     def call(client: HTTPConnection, path: str, **fields: Any) -> Any:
         client.request("POST", f"/v3/{path}", encode(fields))

@@ -7,7 +7,7 @@ import pytest
 from tests.kvstore.cluster import ENVIRONMENT, python
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 RUN_ETCD3GW_TESTS = """
 import sys, unittest

@@ -79,7 +79,7 @@ async def test_starting_node_holds_calls_until_it_stops(tmp_path: Path) -> None:
             assert (response.status, b"server stopped" in response.read()) == (503, True)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_starting_node_answers_once_it_serves(tmp_path: Path) -> None:
     cluster = ApiCluster(tmp_path)
     first, port = cluster.nodes[1], http_port(cluster, 1)
@@ -167,7 +167,7 @@ async def test_wait_for_leader_is_limited(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(node.proposals) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.timed
 async def test_stopping_node_finishes_put_with_next_leader(tmp_path: Path) -> None:
     with ApiCluster(tmp_path) as cluster:
@@ -267,7 +267,7 @@ async def test_lists_of_leases_reserve_memory(method: str) -> None:
     assert sum(reservation.args[0] for reservation in reservations) > 50_000
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_calls_wait_through_loss_of_quorum(cluster: ApiCluster) -> None:
     # Each node asks the two others for their addresses, before anybody wants a member list.
     status_calls = 'kvd_requests_total{code="ok",procedure="KV_STATUS"}'
@@ -300,7 +300,7 @@ async def test_calls_wait_through_loss_of_quorum(cluster: ApiCluster) -> None:
             assert (await receive(client, patient, pb.LeaseKeepAliveResponse)).TTL == 600
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
 def test_lock_service_and_etcdctl_exclude_each_other(cluster: ApiCluster) -> None:
     port = http_port(cluster, 1)

@@ -66,7 +66,7 @@ def test_revision_is_split_only_on_request(node: ApiNode) -> None:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_too_large_revision_cancels_only_its_watch(node: ApiNode) -> None:
     create = delete_large_keys(node, b"huge", count=MAX_RESPONSE // 1_000_000 + 1)
     requests = {"create_request": {"key": b"small"}}, {"create_request": create}
@@ -182,7 +182,7 @@ def test_watch_cannot_start_before_the_compacted_revision(node: ApiNode) -> None
     assert (event["kv"]["value"], "prev_kv" in event) == (b"2", False)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
 async def test_only_watches_with_hasleader_end_without_a_leader(tmp_path: Path) -> None:
     no_leader = GrpcCode.UNAVAILABLE, "etcdserver: no leader"

@@ -1,4 +1,9 @@
-"""Fixtures for the tests of the HTTP server."""
+"""Fixtures for the tests of the HTTP server.
+
+Helpers in this directory:
+
+- `client.py`: `LoopbackServer` runs the HTTP server in the test's own process.
+"""
 
 from collections.abc import Iterator
 

@@ -310,7 +310,7 @@ prefixes = ["public"]
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_data_of_a_cluster_with_tls_and_a_policy(tmp_path: Path) -> None:
     tls, policy = authority(), tmp_path / "policy.toml"
     policy.write_text(POLICY)

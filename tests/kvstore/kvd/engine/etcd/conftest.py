@@ -1,4 +1,13 @@
-"""Fixtures that start etcd clusters."""
+"""Fixtures that start etcd clusters.
+
+Helpers in this directory:
+
+- `cluster.py`: `EtcdCluster` has real members of etcd, to kill, freeze and restart, with TLS, or
+  with the account of `etcd.md` (`user="kvd"`). The fixture `etcd` shares one among a file's tests,
+  and `etcd_cluster(members=3)` starts another. `EtcdNodes` puts several nodes in front of one.
+- `test_both_engines.py`: random calls whose answers must be the same on both engines. A new
+  difference needs an item in `etcd.md`, and its cause in `both_engines/excuses.py`.
+"""
 
 from collections.abc import Iterator
 from contextlib import ExitStack

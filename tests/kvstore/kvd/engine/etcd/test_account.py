@@ -23,7 +23,7 @@ from tests.kvstore.kvd.engine.etcd.cluster import PAGE, EtcdCluster, EtcdKvd, pr
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 async def until(condition: Callable[[], bool]) -> None:

@@ -51,7 +51,7 @@ def new_engines(seed: int, *, has_bug: bool = False) -> Iterator[Engines]:
         yield Engines(own, archive, on_etcd, seed)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(SEED, SEED + 1 + SOAK // 10))
 def test_answers_are_the_same(seed: int) -> None:
     with new_engines(seed) as engines:
@@ -61,8 +61,8 @@ def test_answers_are_the_same(seed: int) -> None:
     operation_counts["calls compared on both engines"] += CALLS
 
 
-@pytest.mark.slow
-@pytest.mark.exhaustive
+@pytest.mark.deep
+@pytest.mark.deep
 def test_mutant_is_detected() -> None:
     complaint = r"differs in \['ok\.[\w.]*count'\]"
     with new_engines(1, has_bug=True) as engines, pytest.raises(DifferenceError, match=complaint):

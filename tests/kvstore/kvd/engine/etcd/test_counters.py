@@ -10,7 +10,7 @@ from kvstore.kvd.engine.etcd.engine import EtcdEngine
 from tests.kvstore.changes import as_command, increment
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 
 class DistantClient(EtcdClient):

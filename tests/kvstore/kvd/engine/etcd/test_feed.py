@@ -19,7 +19,7 @@ from tests.kvstore.kvd.api.etcd_compat.against_etcd.stores import NO_ETCD, find_
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.deep
 
 TIMEOUT = 60.0
 QUICK_START = "--heartbeat-interval=10", "--election-timeout=100"

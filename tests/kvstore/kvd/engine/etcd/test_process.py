@@ -109,7 +109,7 @@ def test_lease_ends_with_its_last_key(etcd: EtcdCluster, node: EtcdKvd) -> None:
         assert within(60, lambda: leases() - old_leases == expected)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_large_values_need_little_memory(etcd: EtcdCluster) -> None:
     keys = [f"huge/{number}" for number in range(64)]
 
@@ -277,7 +277,7 @@ def test_namespace_list_skips_foreign_keys(etcd: EtcdCluster, node: EtcdKvd) -> 
     assert ([item.key for item in page.items], page.more) == ([b"a:b", b"b", b"d"], False)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_nodes_follow_one_policy(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
     (file := tmp_path / "policy").write_text('[[allow]]\noperations = ["read", "status"]\n')
     etcd, option = etcd_cluster(), f"--initial-policy={file}"
@@ -294,7 +294,7 @@ def test_nodes_follow_one_policy(etcd_cluster: StartEtcd, tmp_path: Path) -> Non
             assert kvctl("put", "k", "v", server=node.server).returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_node_waits_for_etcd(etcd_cluster: StartEtcd) -> None:
     etcd = etcd_cluster()
     etcd.kill(0)
@@ -312,7 +312,7 @@ def test_node_waits_for_etcd(etcd_cluster: StartEtcd) -> None:
         assert node.ctl("get", "k") == b"v\n"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_lost_quorum_is_reported(etcd_cluster: StartEtcd) -> None:
     etcd = etcd_cluster(members=3)
     (http_port,) = free_ports(1)
@@ -346,7 +346,7 @@ def test_lost_quorum_is_reported(etcd_cluster: StartEtcd) -> None:
         assert within(60, lambda: page_shows(problem))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_operators_see_etcd(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
     etcd = etcd_cluster(members=3)
     with EtcdKvd(etcd) as node:
@@ -389,7 +389,7 @@ def test_operators_see_etcd(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
         assert node.process.returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_login_file(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
     etcd = etcd_cluster(user="kvd", authority=authority())
     tls, login = authority().client, tmp_path / "login"
@@ -406,7 +406,7 @@ def test_login_file(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
             assert (code, "authentication failed" in message) == (1, True)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_full_etcd_has_alarm(etcd_cluster: StartEtcd) -> None:
     etcd = etcd_cluster("--quota-backend-bytes=65536")
     etcd.ctl("put", "/kv/k", "v")

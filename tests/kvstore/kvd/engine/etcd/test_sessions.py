@@ -100,7 +100,7 @@ def random_change(rng: random.Random) -> Change:
     return rng.choice((single_put, delete(some_keys(), flags), transaction, transaction))
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_repetition_has_the_first_result(etcd: EtcdCluster) -> None:
     """Changes overlap in a window. A store without sessions gets each of them once."""
     rng = random.Random(1)  # noqa: S311 (must be repeatable)
@@ -222,7 +222,7 @@ async def test_oldest_sessions_are_forgotten(
     assert await from_future.send(put(b"k"), 1) == kv.KV_SESSION_UNKNOWN
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_full_etcd_tells_what_it_has_stored_and_deletes(etcd_cluster: StartEtcd) -> None:
     etcd, keys = etcd_cluster(f"--quota-backend-bytes={1 << 20}"), []
 

@@ -110,7 +110,7 @@ async def test_lease_in_use_is_recognized_by_one_read(etcd: EtcdCluster) -> None
     assert (read.keys_only, read.sort_target) == (True, pb.RangeRequest.VALUE)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_overwrites_leave_few_leases(etcd: EtcdCluster) -> None:
     async def overwrite(store: kvstore.AsyncStore, key: str) -> None:
         for _ in range(50):

@@ -336,7 +336,7 @@ async def read_keys(watches: EtcdWatches, revision: int, count: int, **fields: A
     return keys
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("batches", [1, 10])
 async def test_only_deletes_that_fit_are_delivered(
     etcd: EtcdCluster, batches: int, monkeypatch: pytest.MonkeyPatch
@@ -396,7 +396,7 @@ class CountingClient(EtcdClient):
             self.open_streams -= 1
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(("count", "size"), [(11_000, 10), (300, 40_000)])
 async def test_etcd_sends_missed_events_once(
     etcd: EtcdCluster, count: int, size: int, monkeypatch: pytest.MonkeyPatch
@@ -413,7 +413,7 @@ async def test_etcd_sends_missed_events_once(
     assert max(client.sizes) < 3 << 20
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_stopped_watches_hold_up_nobody(
     etcd_cluster: StartEtcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -631,7 +631,7 @@ def test_poll_without_wait_returns_existing_events(store: Store, node: EtcdKvd) 
             revision = store.put("existing", "2").revision
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_watch_continues_on_next_member(etcd_cluster: StartEtcd) -> None:
     etcd = etcd_cluster(members=3)
     with (

@@ -151,7 +151,7 @@ def test_partly_sent_call_times_out() -> None:
             invoke(client, ECHO, b"small", timeout=0.2)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_call_without_buffer_space_is_not_sent() -> None:
     """Send small calls until the buffers are full. The error must match `executed`."""
     with fake_server(never_read) as address, connect(address, timeout=0.2) as client:
@@ -283,7 +283,7 @@ ACTIONS: dict[str, Callable[[Connection, bytes], object]] = {
         *((kind, TimeoutError) for kind in [*WITH_TLS, "signed"]),
     ],
 )
-@pytest.mark.slow_repetitions
+@pytest.mark.deep
 def test_client_survives_exception_at_any_step(
     kind: str, action: str, error: type[BaseException], tmp_path: Path
 ) -> None:
@@ -312,7 +312,7 @@ def test_client_survives_exception_at_any_step(
         in_thread(client.close).result(STEP_TIMEOUT)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("kind", ["tcp", "tls", "udp"])
 def test_client_survives_real_signals(kind: str, tmp_path: Path) -> None:
     with new_client(kind, tmp_path) as client:
@@ -322,7 +322,7 @@ def test_client_survives_real_signals(kind: str, tmp_path: Path) -> None:
         in_thread(client.close).result(STEP_TIMEOUT)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_client_survives_exception_while_it_retires_a_link() -> None:
     def time_out() -> None:
         with pytest.raises(ReplyTimeout):

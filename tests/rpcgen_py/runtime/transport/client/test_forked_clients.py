@@ -115,7 +115,7 @@ with asyncio.Runner() as runner:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize("how", ["on_connect", "once"])
 def test_child_of_subscriber_is_warned(how: str) -> None:
     address, pipe = f"tcp://127.0.0.1:{free_ports(1)[0]}", subprocess.PIPE
@@ -145,7 +145,7 @@ with connect(sys.argv[1], on_connect=lambda connection: None):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.skipif(find_spec("gevent") is None, reason="needs gevent")
 def test_client_lets_no_greenlet_run_in_a_child() -> None:
     with serving() as (_, _, address):

@@ -271,7 +271,7 @@ class TimerTrackingLoop(asyncio.SelectorEventLoop):
         pytest.param(
             f"{step}-{transport}",
             kind,
-            marks=() if step == "pause" and transport != "unix" else pytest.mark.slow,
+            marks=() if step == "pause" and transport != "unix" else pytest.mark.deep,
         )
         for step, transports in STEPS.items()
         for transport, kind in product(transports, ["blocking", "asyncio", "subscriber"])

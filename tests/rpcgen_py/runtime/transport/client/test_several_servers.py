@@ -184,7 +184,7 @@ def test_client_reconnects_to_its_restarted_server(connect: Connecting, closed: 
 
 
 @pytest.mark.parametrize("hung", [silent_address, unconnectable_address])
-@pytest.mark.parametrize("timeout", [3, pytest.param(inf, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("timeout", [3, pytest.param(inf, marks=pytest.mark.deep)])
 def test_hung_server_is_skipped(connect: Connecting, hung: Any, timeout: float) -> None:
     with (
         hung() as first,
@@ -228,7 +228,7 @@ def test_error_names_server_that_hangs_until_timeout(connect: Connecting, closed
         pass
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_slow_server_gets_another_turn(connect: Connecting, closed: str) -> None:
     probes = []
 
@@ -607,7 +607,7 @@ def test_forked_child_fails_over_alone() -> None:
     assert ({b"child", b"parent"} - {*first.seen}, second.seen) == (set(), [b"moved"])
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.usefixtures("realm")
 def test_kerberos_logs_in_at_next_server(connect: Connecting) -> None:
     with (

@@ -109,7 +109,7 @@ def cases() -> Iterator[Any]:
                 operations.append("first call")
             is_quick = wrapper == "plain" and transport != "unix"
             for operation in operations:
-                marks = () if is_quick else pytest.mark.slow
+                marks = () if is_quick else pytest.mark.deep
                 yield pytest.param(transport, wrapper, operation, marks=marks)
 
 

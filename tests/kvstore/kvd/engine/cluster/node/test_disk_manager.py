@@ -255,7 +255,7 @@ async def test_short_node_frees_all_compacted_versions_after_one_tick(
         await wait_until(lambda: state_machine.data_bytes < size // 100)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 async def test_large_values_do_not_exceed_kept_bytes(tmp_path: Path) -> None:
     """Use so few changes that the default revision limit does not apply."""
     kept_bytes = 4 << 20

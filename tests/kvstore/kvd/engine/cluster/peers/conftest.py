@@ -1,6 +1,10 @@
 """Nodes that talk to each other over real sockets.
 
 The fixtures are entered in the event loop of each test (`tests.support.plugins.asynchronous`).
+
+Helpers in this directory:
+
+- `fake_replicas.py`: the fixture `members` has members that talk without a replica.
 """
 
 from collections.abc import AsyncIterator

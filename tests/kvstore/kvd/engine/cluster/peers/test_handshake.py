@@ -160,7 +160,7 @@ def test_wrong_proof_ends_handshake(
     assert responder.verify_proof(proof) is None or called_hello.nonce == bytes(31) + b"\1"
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "field",
     ["cluster_id", "node", "directory_id", "incarnation", "address", "feature_high", "nonce"],

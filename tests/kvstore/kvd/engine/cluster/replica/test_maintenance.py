@@ -130,7 +130,7 @@ def levels(group: Group) -> list[int]:
     return [state_machine(member).feature_level for member in group.nodes.values()]
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_feature_level_rises_once_all_members_support_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(StateMachine, "feature_level_max", 2)
     group = MaintainedGroup()
@@ -147,7 +147,7 @@ def test_feature_level_rises_once_all_members_support_it(monkeypatch: pytest.Mon
     assert [state_machine(m).applied_index for m in group.nodes.values()] == indices
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_only_a_differing_member_raises_an_alarm() -> None:
     group, leader = MaintainedGroup.settled()
     for number in range(50):
@@ -238,7 +238,7 @@ FOR_EACH_DISK_PROBLEM = pytest.mark.parametrize(
 
 @FOR_EACH_DISK_PROBLEM
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 5))]
 )
 def test_unhealthy_leader_transfers_leadership(
     kind: str, alarm: int, seed: int, caplog: pytest.LogCaptureFixture

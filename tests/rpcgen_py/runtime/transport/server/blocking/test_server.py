@@ -194,7 +194,7 @@ def test_health_check_works_while_handlers_are_busy(deferred: bool) -> None:
         assert [call.result() for call in pending] == [b""] * 5
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 def test_flooding_clients_do_not_starve_others() -> None:
     """Flood more connections than `max_workers` with pipelined calls."""
     calls = requests(ECHO, 1000)
