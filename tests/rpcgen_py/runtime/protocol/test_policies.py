@@ -9,13 +9,17 @@ from typing import Any
 import pytest
 
 from rpcgen_py import (
+    AUTH_DH,
+    AUTH_NONE,
     AUTH_SYS,
+    RPCSEC_GSS,
     AsyncServer,
     AuthNone,
     AuthSys,
     Hook,
     Identity,
     Peer,
+    ProcessCredentials,
     Server,
     connect,
     require_auth_sys,
@@ -183,6 +187,30 @@ def test_verify_auth_sys(transport: str, tmp_path: Path, caplog: pytest.LogCaptu
             ):
                 client.ADD(operands(5, 3))
     assert f"its socket belongs to uid {os.geteuid()}; to believe such callers" in caplog.text
+
+
+UIDS = [0, 1, 1000, 65534, (1 << 32) - 1]
+
+
+@pytest.mark.parametrize("transport", ["tcp", "unix"])
+@pytest.mark.parametrize("owner", [*UIDS, pytest.param(-1, id="closed")])
+def test_local_caller_may_claim_only_its_own_uid(transport: str, owner: int) -> None:
+    peer = Peer("tcp", "127.0.0.1", tcp_owner=owner)
+    if transport == "unix":
+        peer = Peer("unix", process=ProcessCredentials(pid=1, uid=owner, gid=0))
+    for uid, gid in product(UIDS, repeat=2):
+        identity = Identity(AUTH_SYS, peer, uid, gid)
+        if uid == owner:
+            assert verify_auth_sys(identity, ADD) is True
+        else:
+            with pytest.raises(AuthError, match="AUTH_REJECTEDCRED"):
+                verify_auth_sys(identity, ADD)
+
+
+@pytest.mark.parametrize("policy", [require_auth_sys, verify_auth_sys])
+def test_no_other_flavor_counts_as_auth_sys(policy: Any) -> None:
+    for flavor, owner in product([AUTH_NONE, AUTH_DH, RPCSEC_GSS], [None, 0]):
+        assert policy(Identity(flavor, Peer("tcp", tcp_owner=owner), uid=0), ADD) is False
 
 
 def test_verify_auth_sys_believes_other_hosts() -> None:

@@ -401,6 +401,15 @@ def test_reply_verifier_is_rejected_in_call(keys: PeerKeys, later_calls: int) ->
     assert rejection_stat(server, forged) == AuthStat.AUTH_REJECTEDCRED
 
 
+def test_first_call_with_modified_lifetime_is_rejected(keys: PeerKeys) -> None:
+    """Otherwise an eavesdropper could make an expired call valid again."""
+    server = DhServer(keys.server)
+    first = AuthDh(keys.client, CALC).session().protection().protect(CALL, args=b"")
+    modified = first[:-1] + bytes([first[-1] ^ 1])  # the encrypted lifetime comes last
+    assert rejection_stat(server, modified) == AuthStat.AUTH_BADCRED
+    accept(server, first)
+
+
 def test_replay_after_restart_is_rejected(keys: PeerKeys) -> None:
     first = AuthDh(keys.client, CALC).session().protection().protect(CALL, args=b"")
     assert rejection_stat(DhServer(keys.server), first) == AuthStat.AUTH_REJECTEDCRED

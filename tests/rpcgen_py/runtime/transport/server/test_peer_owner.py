@@ -73,6 +73,14 @@ def test_reset_connection_does_not_get_the_owner_of_its_successor() -> None:
             assert peer_of(connection, "tcp", source).owner == NO_OWNER
 
 
+def test_closed_socket_does_not_get_the_owner_of_a_listener_at_its_port() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_server(("127.0.0.1", 0)) as successor,
+    ):
+        assert peer_owner("tcp", successor.getsockname(), server.getsockname()) == NO_OWNER
+
+
 def test_relayed_connection_has_no_owner() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
