@@ -46,6 +46,10 @@ async def test_stale_token_is_rejected() -> None:
     assert node.identify(token, PEER, ACCOUNTS) is None
 
 
+async def test_token_without_cluster_key_is_valid_only_at_its_node() -> None:
+    assert Authenticator(b"", Clock()).identify(await token_of(key=b""), PEER, ACCOUNTS) is None
+
+
 async def test_call_extends_token_at_its_node() -> None:
     token = await token_of()
     clock = Clock()

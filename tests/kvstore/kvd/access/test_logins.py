@@ -1,12 +1,17 @@
-"""The connections over which a node accepts a login."""
+"""The connections over which a node accepts a login, and how long a login lasts."""
 
+import asyncio
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from kvstore._generated import admin, kv
+from kvstore.cluster_key import DEFAULT_USER
+from kvstore.kvd.access.accounts import Authenticator
+from kvstore.kvd.access.logins import ConnectionLogins
 from kvstore.kvd.access.policy import Policy
+from kvstore.kvd.mvcc.command_results import RequestError
 from kvstore.kvd.service.admin import AdminService
 from kvstore.kvd.service.in_process_calls import HEADER
 from kvstore.kvd.service.kv_service import KvService
@@ -53,3 +58,40 @@ async def test_starting_node_does_not_deny_a_login() -> None:
     node = FakeNode()
     assert "has no accounts" in (await log_in(KvService(node), LOOPBACK)).error.message
     assert (await log_in(KvService(outage_of(node)), LOOPBACK)).code == kv.KV_UNAVAILABLE
+
+
+def logins_and_call(name: str, peer: Peer = LOOPBACK) -> tuple[ConnectionLogins, Mock]:
+    """Return the logins of a node whose account `name` has the password "secret", and a call."""
+    logins = ConnectionLogins(Authenticator(b""))
+    logins.set_accounts({name: ACCOUNTS["app"]})
+    return logins, Mock(peer=peer, identity=Identity(0, peer))
+
+
+async def test_default_account_needs_no_tls() -> None:
+    logins, call = logins_and_call(DEFAULT_USER, Peer("tcp", "192.0.2.9"))
+    identity = await logins.log_in(call, admin.admin_login_args(HEADER, DEFAULT_USER, "secret"))
+    assert identity.principal == DEFAULT_USER
+
+
+@pytest.mark.parametrize(("name", "password"), [("app", "wrong"), ("app", ""), ("web", "secret")])
+async def test_wrong_login_gives_no_identity(name: str, password: str) -> None:
+    logins, call = logins_and_call("app")
+    with pytest.raises(RequestError, match="wrong name or password"):
+        await logins.log_in(call, admin.admin_login_args(HEADER, name, password))
+    call.connection.log_in.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    ("accounts", "is_dropped"),
+    [(ACCOUNTS, False), ({"app": ACCOUNTS["a.b-c_d"]}, True), ({}, True)],
+    ids=["same", "changed", "removed"],
+)
+async def test_login_lasts_as_long_as_its_password(
+    accounts: dict[str, str], is_dropped: bool
+) -> None:
+    logins, call = logins_and_call("app")
+    identity = await logins.log_in(call, admin.admin_login_args(HEADER, "app", "secret"))
+    call.connection.log_in.assert_called_once_with(identity)
+    logins.set_accounts(accounts)
+    await asyncio.sleep(0)
+    assert call.connection.drop.called == is_dropped

@@ -4,6 +4,7 @@ import asyncio
 import os
 import pwd
 from ipaddress import ip_network
+from itertools import permutations, product
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -225,6 +226,21 @@ def test_readable_keys_need_caller_operation_and_namespace() -> None:
         assert readable == expected
 
 
+def test_cached_rights_apply_only_to_their_caller_operation_and_namespace() -> None:
+    cases = list(product([ALICE, NOBODY], [Operation.READ, Operation.WRITE], [b"", b"n"]))
+    for allowed, denied in permutations(cases, 2):
+        caller, operation, namespace = allowed
+        rule = Rule(
+            frozenset({operation}),
+            allows_unix=caller is ALICE,
+            networks=() if caller is ALICE else None,
+            namespaces=frozenset({namespace}),
+        )
+        policy = Policy([rule])
+        for case in (allowed, denied) * 2:
+            assert is_allowed(policy, *case[:2], namespace=case[2]) == (case is allowed), case
+
+
 def test_callers_with_same_rules_share_ranges() -> None:
     policy = parse_policy(f'{RULE}prefixes = ["a"]\n{RULE}prefixes = ["b"]\nnamespaces = ["own"]\n')
     ranges = policy.allowed_ranges(ALICE, Operation.READ, b"")
@@ -267,6 +283,19 @@ def test_only_root_own_user_and_key_holder_are_operators(monkeypatch: pytest.Mon
     peers = [Peer("unix", process=ProcessCredentials(99, uid, gid=0)) for uid in (0, 7, 1)]
     assert [*map(check, [*peers, Peer("unix"), TCP])] == [True, True, False, False, False]
     assert check(TCP, PROVED)
+
+
+@pytest.mark.parametrize("is_mapped", [True, False])
+def test_unmapped_ids_match_nobody(monkeypatch: pytest.MonkeyPatch, is_mapped: bool) -> None:
+    """In a user namespace, the kernel reports one id for all whom the namespace does not map."""
+    monkeypatch.setattr(os, "geteuid", lambda: 65534)
+    monkeypatch.setattr(
+        "kvstore.kvd.access.policy.overflow_id", lambda _: None if is_mapped else 65534
+    )
+    peer = Peer("unix", process=ProcessCredentials(pid=99, uid=65534, gid=65534))
+    assert is_operator(SimpleNamespace(peer=peer, state={})) == is_mapped
+    for condition in ("users = [65534]", "groups = [65534]"):
+        assert is_allowed(parse_policy(RULE + condition), Identity(0, peer)) == is_mapped
 
 
 def test_caller_id_depends_only_on_what_is_proven() -> None:
