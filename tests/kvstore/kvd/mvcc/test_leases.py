@@ -150,6 +150,17 @@ def test_lease_with_foreign_keys_is_denied(state_machine: StateMachine, change: 
     assert not is_denied(state_machine, change, rule(b"a", b"c"))
 
 
+@pytest.mark.parametrize("foreign", [2, 3, 4])
+def test_each_lease_of_a_transaction_is_checked(foreign: int) -> None:
+    state_machine, lease_ids = StateMachine(), (2, 3, 4)
+    for lease in lease_ids:
+        apply(state_machine, grant(lease))
+    apply(state_machine, put(b"b", lease=foreign))
+    change = txn(*(put_op(b"a%d" % lease, lease=lease) for lease in lease_ids))
+    assert is_denied(state_machine, change, rule(b"a", b"b"))
+    assert not is_denied(state_machine, change, rule(b"a", b"c"))
+
+
 def test_inherited_lease_with_foreign_keys_is_denied(
     state_machine: StateMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

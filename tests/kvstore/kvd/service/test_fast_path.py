@@ -195,6 +195,23 @@ async def test_rules_are_checked_for_each_key() -> None:
         assert server.fast_gets == 1
 
 
+@pytest.mark.parametrize(("namespace", "own_key"), [(b"", b"d"), (b"other", b"f")])
+async def test_fast_path_serves_exactly_the_readable_keys(namespace: bytes, own_key: bytes) -> None:
+    server = Server(
+        f'{ONLY_A}[[allow]]\noperations = ["write"]\nkeys = ["w"]\n'
+        '[[allow]]\noperations = ["read"]\nkeys = ["d"]\nnamespaces = [""]\n'
+        '[[allow]]\noperations = ["read"]\nkeys = ["f"]\nnamespaces = ["other"]\n'
+    )
+    server.reads.is_single_node = True
+    head = header(name_space=namespace)
+    async with server.clients() as (client,):
+        await value(client, head=head)  # the node learns this header
+        for key in b"`\xff", b"a", b"a\xff", b"b", b"c\xff", b"d", b"d\0", b"f", b"f\0", b"w":
+            is_readable, fast_gets = key.startswith(b"a") or key == own_key, server.fast_gets
+            assert (await value(client, key, head=head) != kv.KV_DENIED) == is_readable, key
+            assert server.fast_gets - fast_gets == is_readable, key
+
+
 async def test_new_policy_applies_to_pending_gets() -> None:
     server = Server(ONLY_A)
     async with server.clients() as (client,):
@@ -237,6 +254,7 @@ async def test_single_node_answers_gets_immediately() -> None:
 
 async def test_operator_can_give_up_its_rights() -> None:
     server, key, nonce = Server(ONLY_A), bytes(range(32)), bytes(32)
+    server.reads.is_single_node = True
     rpc = AsyncServer()
     rpc.add(server.service)
     service = server.service
