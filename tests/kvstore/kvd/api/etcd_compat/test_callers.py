@@ -1,20 +1,33 @@
 """Access control: which clients may call etcd's API."""
 
+from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
+from kvstore.kvd._generated import etcd_pb2 as pb
 from kvstore.kvd.access.accounts import TOKEN_SECONDS, Authenticator
 from kvstore.kvd.access.policy import Policy, parse_policy
 from kvstore.kvd.api.etcd_compat.callers import ApiAccess
+from kvstore.kvd.api.etcd_compat.calls import CALLS
 from kvstore.kvd.api.etcd_compat.translation import ApiError, GrpcCode
+from kvstore.kvd.mvcc.command_results import LeaseKept
 from kvstore.kvd.service.kv_service import KvService
 from rpcgen_py.runtime.programs.context import Peer
 from tests.kvstore.cluster import fetch
 from tests.kvstore.kvd.access.accounts import ACCOUNTS, Clock
+from tests.kvstore.kvd.access.host_users import READER, STRANGER, TRUSTED, local_users
 from tests.kvstore.kvd.api.etcd_compat.fake_api import serving_api
-from tests.kvstore.kvd.api.etcd_compat.grpc_calls import start_call
+from tests.kvstore.kvd.api.etcd_compat.grpc_calls import (
+    GRPC,
+    frame,
+    grpc_stream,
+    receive,
+    send,
+    start_call,
+)
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiNode
 from tests.kvstore.kvd.api.http.http2_client import connect_http2
 from tests.kvstore.kvd.service.fake_node import FakeNode
@@ -123,6 +136,97 @@ async def test_stream_extends_its_token_until_it_expires() -> None:
         context.check_token()
     assert error.value.code == GrpcCode.UNAVAILABLE
     access.admit(LOCAL_PEER, {}, "").check_token()  # no token
+
+
+OPEN_CALLS = {"Auth/Authenticate", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"}
+CHECKED_BY_SERVICE = {"KV/Range", "Cluster/MemberList", "Maintenance/Status", "Maintenance/Alarm"}
+
+
+def admitted_calls(access: ApiAccess, peer: Peer, token: str = "") -> set[str]:
+    """Return the names of the calls that reach their handlers."""
+    names = set()
+    for name, call in CALLS.items():
+        with suppress(ApiError):
+            call.admit(access, Mock(peer=peer, headers={}), token)
+            names.add(name)
+    return names
+
+
+def test_no_call_bypasses_the_rules_for_connections() -> None:
+    access = ApiAccess(KvService(FakeNode()), frozenset([LOOPBACK]), needs_certificate=True)
+    peer = replace(LOCAL_PEER, certificate="CN=app")
+    assert admitted_calls(access, peer) == CALLS.keys()
+    assert not admitted_calls(access, LOCAL_PEER)
+    assert not admitted_calls(access, replace(peer, host=OTHER, local_host=NETWORK))
+
+
+def test_caller_without_rights_reaches_only_open_calls() -> None:
+    assert admitted_calls(access_with(""), LOCAL_PEER) == OPEN_CALLS
+
+
+def test_invalid_token_does_not_count_as_none() -> None:
+    access = access_with('[[allow]]\noperations = ["read"]')
+    assert admitted_calls(access, LOCAL_PEER) == CALLS.keys()
+    assert admitted_calls(access, LOCAL_PEER, "app.1.forged") == OPEN_CALLS
+
+
+@pytest.mark.parametrize("uid", [TRUSTED, READER, STRANGER])
+async def test_only_trusted_users_and_accounts_reach_all_calls(uid: int) -> None:
+    service = KvService(FakeNode(), policy=Policy(accounts=ACCOUNTS))
+    access = ApiAccess(service, frozenset([LOOPBACK]), needs_certificate=False)
+    peer = replace(LOCAL_PEER, tcp_owner=uid)
+    with local_users() as service.local_users:
+        expected = CALLS.keys() if uid == TRUSTED else OPEN_CALLS | CHECKED_BY_SERVICE
+        assert admitted_calls(access, peer) == expected
+        assert admitted_calls(access, peer, await log_in(access)) == CALLS.keys()
+
+
+async def test_watch_needs_a_valid_token() -> None:
+    access, clock = access_with('[[allow]]\noperations = ["read"]'), Clock()
+    access.service.authenticator = Authenticator(b"", clock)
+    async with (
+        serving_api(access.service) as server,
+        grpc_stream(server.port, token=await log_in(access)) as stream,
+    ):
+        assert not (await stream.create(key=b"k")).canceled
+        clock.now += TOKEN_SECONDS
+        stream.send(create_request={"key": b"k"})
+        assert await stream.error() == (GrpcCode.UNAVAILABLE, "etcdserver: invalid auth token")
+
+
+async def test_renewal_needs_a_valid_token() -> None:
+    access, clock = access_with('[[allow]]\noperations = ["lease"]'), Clock()
+    access.service.authenticator = Authenticator(b"", clock)
+    access.service.engine.result = LeaseKept(ttl_ms=5000)
+    async with serving_api(access.service) as server, connect_http2(server.port) as client:
+        path = "/etcdserverpb.Lease/LeaseKeepAlive"
+        stream_id = client.request(path, None, **GRPC, token=await log_in(access))
+        send(client, stream_id, pb.LeaseKeepAliveRequest(ID=6))
+        assert (await receive(client, stream_id, pb.LeaseKeepAliveResponse)).TTL == 5
+        clock.now += TOKEN_SECONDS
+        client.http.send_data(stream_id, frame(pb.LeaseKeepAliveRequest(ID=6)), end_stream=True)
+        client.flush()
+        _, _, trailers = await client.response(stream_id)
+    assert trailers.get("grpc-message") == "etcdserver: invalid auth token"
+
+
+@pytest.mark.parametrize(
+    ("operation", "is_allowed"),
+    [
+        ({"request_range": {"key": b"own"}}, True),
+        ({"request_range": {"key": b"other"}}, False),
+        ({"request_put": {"key": b"own"}}, False),
+        ({"request_delete_range": {"key": b"own"}}, False),
+    ],
+)
+async def test_nested_branch_needs_rights_even_if_it_does_not_run(
+    operation: dict[str, object], is_allowed: bool
+) -> None:
+    service = access_with('[[allow]]\noperations = ["read"]\nkeys = ["own"]').service
+    request = pb.TxnRequest(success=[{"request_txn": {"failure": [operation]}}])
+    async with serving_api(service) as server, connect_http2(server.port) as client:
+        _, _, trailers = await client.response(start_call(client, "KV/Txn", frame(request)))
+    assert (trailers["grpc-status"] == "0") == is_allowed, trailers
 
 
 def test_node_with_unix_socket_serves_only_pages(tmp_path: Path) -> None:
