@@ -18,7 +18,9 @@ from kvstore._generated import kv
 from kvstore.client.base import members
 from kvstore.client.base.flow import Sleep
 from kvstore.client.base.members import Members
+from kvstore.client.calls.call_runner import CallRunner
 from kvstore.client.calls.retry import NodeSelector, RetryPlan
+from kvstore.client.connect import parse_store_arguments
 from kvstore.errors import KvError
 from tests.kvstore.client.fake_cluster import Cluster
 from tests.kvstore.cluster import within
@@ -64,6 +66,22 @@ def tried_addresses(
 @pytest.mark.parametrize("error", [errors.NodeUnreachableError("x"), errors.NoQuorumError("x")])
 def test_each_round_tries_another_member(error: KvError) -> None:
     assert tried_addresses(error, 9) == [A, B, C, A, B, D, A, B, C]
+
+
+@pytest.mark.parametrize("tls", [None, "preferred", True])
+@pytest.mark.parametrize(
+    "login", [{}, {"user": "+default", "password": "secret"}], ids=["no login", "login"]
+)
+def test_plain_password_goes_only_to_configured_and_local_nodes(
+    tls: Any, login: dict[str, Any]
+) -> None:
+    addresses, _, settings = parse_store_arguments(A, tls=tls, **login)
+    known = CallRunner(addresses, settings, new_event=threading.Event).nodes.members
+    is_plain = bool(login) and tls is not True
+    known.update(status_with_members("a:1", "c:1"))
+    assert known.addresses == (() if is_plain else (C,))
+    leaders = [A, "tcp://127.0.0.1:2", "tcp://a:2", C, "tcp://192.0.2.1:1"]
+    assert [*filter(known.usable_address, leaders)] == (leaders[:2] if is_plain else leaders)
 
 
 def test_busy_error_does_not_try_other_members() -> None:
