@@ -1,6 +1,7 @@
 """Account logins and tokens, tested with a fake clock."""
 
 import asyncio
+import threading
 
 import pytest
 
@@ -214,6 +215,43 @@ async def test_disconnecting_does_not_speed_up_guessing() -> None:
     assert await node.authenticate("app", "secret", OTHER_HOST, ACCOUNTS)
     assert not next_guess.done()
     assert await next_guess
+
+
+@pytest.mark.usefixtures("hashed_passwords")
+async def test_abandoned_guess_delays_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    node, may_finish = Authenticator(KEY, Clock()), threading.Event()
+    assert await node.authenticate("app", "secret", OTHER_HOST, ACCOUNTS)
+    monkeypatch.setattr(accounts, "hash_password", lambda *_: str(may_finish.wait()))
+    guess = asyncio.create_task(node.authenticate("app", "wrong", HOST, ACCOUNTS))
+    await asyncio.sleep(0)
+    guess.cancel()
+    await asyncio.wait((guess,))
+    may_finish.set()
+    monkeypatch.setattr(accounts, "LOGIN_TIMEOUT", 0.01)
+    with pytest.raises(TooManyLoginsError):
+        await node.authenticate("app", "secret", HOST, ACCOUNTS)
+
+
+async def test_wrong_password_that_waited_behind_itself_is_wrong(
+    monkeypatch: pytest.MonkeyPatch, hashed_passwords: list[str]
+) -> None:
+    """The first guess holds the queue until both copies of the second are in it."""
+    monkeypatch.setattr(accounts, "GUESS_INTERVAL", 0)
+    node = Authenticator(KEY, Clock())
+    logins = [node.authenticate("app", password, HOST, ACCOUNTS) for password in "abb"]
+    assert await asyncio.gather(*logins) == [None] * 3
+    assert hashed_passwords == [*"ab"]
+
+
+async def test_each_unknown_name_is_a_new_guess(
+    monkeypatch: pytest.MonkeyPatch, hashed_passwords: list[str]
+) -> None:
+    """Otherwise a quick answer would reveal that an account does not exist."""
+    monkeypatch.setattr(accounts, "GUESS_INTERVAL", 0)
+    node = Authenticator(KEY, Clock())
+    for name in "unknown", "other":
+        assert await node.authenticate(name, "wrong", HOST, ACCOUNTS) is None
+    assert hashed_passwords == ["wrong"] * 2
 
 
 async def test_new_password_revokes_earlier_logins() -> None:

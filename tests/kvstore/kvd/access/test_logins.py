@@ -95,3 +95,21 @@ async def test_login_lasts_as_long_as_its_password(
     logins.set_accounts(accounts)
     await asyncio.sleep(0)
     assert call.connection.drop.called == is_dropped
+
+
+async def test_guess_delays_all_connections_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.kvd.access.accounts.GUESS_INTERVAL", 3600)
+    logins, _ = logins_and_call("app")
+
+    async def log_in_from(host: str, port: int, password: str) -> None:
+        peer = Peer("tcp", host, port, encrypted=True)
+        call = Mock(peer=peer, identity=Identity(0, peer))
+        await logins.log_in(call, admin.admin_login_args(HEADER, "app", password))
+
+    with pytest.raises(RequestError, match="wrong name or password"):
+        await log_in_from("192.0.2.1", 1000, "wrong")
+    await log_in_from("192.0.2.2", 1000, "secret")
+    monkeypatch.setattr("kvstore.kvd.access.accounts.LOGIN_TIMEOUT", 0.01)
+    with pytest.raises(RequestError, match="too many logins") as raised:
+        await log_in_from("192.0.2.1", 1001, "secret")
+    assert raised.value.code == kv.KV_BUSY
