@@ -224,6 +224,24 @@ def test_invalid_settings(driver: Path, name: str, value: str, problem: str) -> 
     assert re.search(problem, open_error(driver, None, **{name: value}))
 
 
+@pytest.mark.parametrize(
+    ("servers", "is_local"),
+    [
+        ("localhost:1,127.0.0.1:1,127.9.9.9:1,[::1]:1,/socket", True),
+        ("192.0.2.127:1", False),
+        ("[2001:db8::1]:1", False),
+        ("localhost.test:1", False),
+        ("127.0.0.1.test:1", False),
+        ("localhost:1,node.test:1", False),
+    ],
+)
+def test_plain_password_needs_local_servers(driver: Path, servers: str, is_local: bool) -> None:
+    """Opening a store makes no connection, so nothing leaves this host if the rule is broken."""
+    error = open_error(driver, servers, user="app", password="secret")  # noqa: S106
+    assert error == "" if is_local else "a password needs TLS" in error
+    assert open_error(driver, servers, user="+default", password="secret") == ""  # noqa: S106
+
+
 TLS_VARIABLES = ("TLS", "TLS_CA", "TLS_CERT", "TLS_KEY", "TLS_SERVER_NAME")
 
 
