@@ -24,7 +24,7 @@ killed_at_each_step = partial(breakpoints.killed_at_each_step, code=CODE)
 EACH_STEP = pytest.mark.parametrize(
     "kind", ["line", pytest.param("opcode", marks=pytest.mark.deep)]
 )
-"""Kill at each line in quick runs, and at each instruction in slow ones."""
+"""Kill at each line in the gate, and also at each instruction in the deep run."""
 
 
 class AlarmError(Exception):

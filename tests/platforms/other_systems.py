@@ -74,13 +74,7 @@ class System(Protocol):
     def __call__[T](self, function: Callable[..., T], /, *arguments: Any) -> T: ...
 
 
-@pytest.fixture(
-    scope="module",
-    params=[
-        name if name == "windows" else pytest.param(name, marks=pytest.mark.deep)
-        for name in SYSTEMS
-    ],
-)
+@pytest.fixture(scope="module", params=SYSTEMS)
 def system(request: pytest.FixtureRequest) -> Iterator[System]:
     """Yield a callable that runs a function on a simulated system, one process per test file."""
     from tests.support.plugins.machine import require  # not in the simulated process

@@ -102,8 +102,8 @@ def _is_left_out(test: pytest.Item) -> bool:
 
 
 def _is_in_core(test: pytest.Item) -> bool:
-    marker = test.get_closest_marker("core")
-    if marker is None or marker.args == (False,):
+    markers = list(test.iter_markers("core"))
+    if not markers or any(marker.args == (False,) for marker in markers):
         return False
     return not (test.get_closest_marker("timed") or test.get_closest_marker("deep"))
 

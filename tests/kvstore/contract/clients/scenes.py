@@ -290,8 +290,7 @@ def scenario(
         first, *others = signature.parameters.values()
         parameters = [first.replace(name="stage"), *others]
         vars(test)["__signature__"] = signature.replace(parameters=parameters)
-        engines = [pytest.param(e, marks=pytest.mark.deep if e in REAL else ()) for e in on]
-        pytest.mark.parametrize("stage", engines, indirect=True)(test)
+        pytest.mark.parametrize("stage", on, indirect=True)(test)
         return test
 
     return decorate

@@ -83,10 +83,7 @@ def code(client: Calls, procedure: str, **fields: Any) -> int:
     return int(call(client, procedure, **fields).code)
 
 
-_SLOW_NODES = [pytest.param(name, marks=pytest.mark.deep) for name in ("follower", "etcd")]
-
-
-@pytest.fixture(scope="module", params=["single", *_SLOW_NODES])
+@pytest.fixture(scope="module", params=["single", "follower", "etcd"])
 def callers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callers]:

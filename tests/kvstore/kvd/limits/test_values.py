@@ -827,7 +827,7 @@ def cases() -> Iterator[Any]:
         if name.startswith("python") and name != "python range(limit)":  # the wrapper is too slow
             yield pytest.param(name, "raft", "asyncio")
         if not name.startswith(("api", "kvd")):  # kvd serves etcd's API only for its own data
-            yield pytest.param(name, "etcd", "sync", marks=pytest.mark.deep)
+            yield pytest.param(name, "etcd", "sync")
 
 
 @pytest.mark.parametrize(("name", "engine", "library"), list(cases()))

@@ -695,7 +695,7 @@ def test_wipe_keeps_data_of_node_started_by_hand(directory: Path) -> None:
     assert (result.returncode, node.data.exists()) == (1, True), result.stderr
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("count", [1, 3])
 def test_restored_cluster_starts_and_is_not_wiped(kvd: Kvd, tmp_path: Path, count: int) -> None:
     backup, restored = str(tmp_path / "backup"), tmp_path / "restored"
     members = ",".join(f"{i}@127.0.0.1:{port}" for i, port in enumerate(free_ports(count), 4))

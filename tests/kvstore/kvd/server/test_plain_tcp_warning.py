@@ -23,7 +23,7 @@ TLS = f"{TCP} --tls-cert=tls/node.crt --tls-key=tls/node.key --tls-ca=tls/ca.crt
     [
         ("raft", "", 0), ("raft", TCP, 1), ("raft", TLS, 0), ("raft", f"{TLS} --tls-optional", 1),
         ("raft", "--http-port=127.0.0.1:0", 1),
-        pytest.param("etcd", TCP, 1, marks=pytest.mark.deep),
+        ("etcd", TCP, 1),
     ],
     ids=["socket", "tcp", "tls", "optional-tls", "http", "etcd"],
 )  # fmt: skip

@@ -453,7 +453,7 @@ def test_killed_test_cluster_leaves_no_segment(tmp_path: Path) -> None:
     assert not semaphores(segment)
 
 
-@pytest.mark.parametrize("engine", ["raft", pytest.param("etcd", marks=pytest.mark.deep)])
+@pytest.mark.parametrize("engine", ["raft", pytest.param("etcd", marks=pytest.mark.core(False))])
 def test_status_page_lists_slowly_read_key(tmp_path: Path, engine: str) -> None:
     """Read only while the page takes no samples, which is when most slow reads happen."""
     (http_port,) = free_ports(1)

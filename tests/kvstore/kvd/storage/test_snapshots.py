@@ -136,7 +136,7 @@ def test_scenario_without_faults() -> None:
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
     ("fault", "error", "min_steps"),
-    [pytest.param("crash_in", Crash, 40, marks=pytest.mark.deep), ("sync_fails_in", OSError, 9)],
+    [pytest.param("crash_in", Crash, 40, marks=pytest.mark.core(False)), ("sync_fails_in", OSError, 9)],
     ids=["crash", "failing sync"],
 )
 def test_failure_of_any_call(

@@ -268,11 +268,7 @@ class TimerTrackingLoop(asyncio.SelectorEventLoop):
 @pytest.mark.parametrize(
     ("obstacle", "kind"),
     [
-        pytest.param(
-            f"{step}-{transport}",
-            kind,
-            marks=() if step == "pause" and transport != "unix" else pytest.mark.deep,
-        )
+        (f"{step}-{transport}", kind)
         for step, transports in STEPS.items()
         for transport, kind in product(transports, ["blocking", "asyncio", "subscriber"])
         if step != "turn" and (transport, kind) != ("udp", "subscriber")

@@ -184,7 +184,7 @@ def test_client_reconnects_to_its_restarted_server(connect: Connecting, closed: 
 
 
 @pytest.mark.parametrize("hung", [silent_address, unconnectable_address])
-@pytest.mark.parametrize("timeout", [3, pytest.param(inf, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("timeout", [3, inf])
 def test_hung_server_is_skipped(connect: Connecting, hung: Any, timeout: float) -> None:
     with (
         hung() as first,

@@ -237,9 +237,7 @@ FOR_EACH_DISK_PROBLEM = pytest.mark.parametrize(
 
 
 @FOR_EACH_DISK_PROBLEM
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 5))]
-)
+@pytest.mark.parametrize("seed", range(5))
 def test_unhealthy_leader_transfers_leadership(
     kind: str, alarm: int, seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
