@@ -94,7 +94,6 @@ async def test_server_has_stopped_after_cancelled_block() -> None:
     socket.create_server((address.host, address.port)).close()
 
 
-@pytest.mark.deep
 async def test_cancelled_close_drops_data_that_server_does_not_read() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         with anyio.CancelScope() as scope:

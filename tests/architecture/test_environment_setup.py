@@ -67,6 +67,7 @@ def make_environment(directory: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.deep
 def test_old_environment_is_moved_aside(tmp_path: Path) -> None:
     for name in ("bin/python", "bin/pip", "pyvenv.cfg"):
         write_script(tmp_path / ".venv" / name, TOO_OLD)

@@ -37,7 +37,6 @@ def test_interrupted_start_prints_nothing(command: str) -> None:
     assert (result.stderr, result.returncode) == ("", -signal.SIGINT)  # a shell reports 130
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("name", ["SIGHUP", "SIGUSR1", "SIGUSR2"])
 def test_starting_node_ignores_signals(name: str) -> None:
     module, _, function = SCRIPTS["kvd"].partition(":")

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.plugins.logged_tracebacks import MESSAGE
 
 TESTS = '''
@@ -80,6 +82,7 @@ def test_bad_node_with_json_log(tmp_path): kill_node(tmp_path, "json")
 '''
 
 
+@pytest.mark.deep
 def test_only_unexpected_tracebacks_fail(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(TESTS)
     environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}

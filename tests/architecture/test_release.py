@@ -13,7 +13,6 @@ PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 PROJECT = tomllib.loads(PYPROJECT.read_text())["project"]
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("name", PROJECT["scripts"])
 def test_version_option(name: str) -> None:
     result = subprocess.run(

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.deep
+
 PROJECT = Path(__file__).parents[2]
 
 CASES = """
@@ -50,7 +52,6 @@ def test_each_test_runs_once(tmp_path: Path) -> None:
     assert (tmp_path / "imports").read_text() == "x"
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("text", "options"),
     [

@@ -33,7 +33,6 @@ def rpcgen_py(*arguments: str | Path) -> tuple[int, str, str]:
     return process.returncode, process.stdout, process.stderr
 
 
-@pytest.mark.deep
 def test_new_dh_key_can_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     advice = (
@@ -92,7 +91,6 @@ def server(realm: Realm) -> Iterator[RunningServer]:
         yield server
 
 
-@pytest.mark.deep
 def test_clients_with_ticket_can_call(server: RunningServer) -> None:
     for transport in ("tcp", "udp"):
         for auth in ("krb5i", "krb5p"):
@@ -106,7 +104,6 @@ def test_clients_with_ticket_can_call(server: RunningServer) -> None:
     assert result == (0, "8\n", "")
 
 
-@pytest.mark.deep
 def test_weak_and_unknown_clients_are_rejected(server: RunningServer, realm: Realm) -> None:
     port = server.port_option("tcp")
     for auth in ("none", "sys", "krb5"):
@@ -117,7 +114,6 @@ def test_weak_and_unknown_clients_are_rejected(server: RunningServer, realm: Rea
         assert (code, error.startswith("AUTH failed")) == (SECURITY_ERROR, True)
 
 
-@pytest.mark.deep
 def test_rejected_callers_are_logged(realm: Realm) -> None:
     with running("--auth=krb5i", f"--allow-principal={ALICE}") as server:
         port = server.port_option("tcp")
@@ -134,7 +130,6 @@ def test_rejected_callers_are_logged(realm: Realm) -> None:
     ]
 
 
-@pytest.mark.deep
 def test_kerberos_errors_suggest_commands(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -169,7 +164,6 @@ def tls_options(side: str, *names: str) -> list[str]:
     return [f"--tls-{name}={getattr(getattr(authority(), side), name)}" for name in names]
 
 
-@pytest.mark.deep
 def test_mutual_tls_needs_client_certificate() -> None:
     mutual = tls_options("server", "cert", "key", "ca")
     trust = tls_options("client", "ca")

@@ -26,7 +26,7 @@ from tests.docs.pages import PATH, run
 from tests.kvstore.cluster import kvctl, within
 from tests.kvstore.kvd.engine.etcd.cluster import program
 
-pytestmark = pytest.mark.deep
+pytestmark = pytest.mark.deep("needs Docker")
 
 FILE = "deploy/compose.etcd.yaml"
 IMAGE = re.findall(r"image: (\S+etcd\S+)", (PROJECT / FILE).read_text())[0]

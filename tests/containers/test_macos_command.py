@@ -12,7 +12,7 @@ from tests.docs.pages import PROJECT, make_on_macos, run
 DOCKERFILE = f"FROM {BASE_IMAGE}\nRUN apt-get update && apt-get install -y make\n"
 
 
-@pytest.mark.deep
+@pytest.mark.deep("needs Docker")
 def test_printed_command_runs_demo(tmp_path: Path) -> None:
     if reason := missing_requirement():
         pytest.skip(reason)

@@ -16,8 +16,6 @@ from tests.interop.c_programs import STRICT_WARNINGS, copy_examples
 from tests.kvstore.cluster import Kvd, within
 from tests.support.environment.network_namespaces import PrivateHost, first_line, stop
 
-pytestmark = pytest.mark.deep
-
 PAGE = page("c-clients")
 RECIPES = dict(re.findall(r"(?ms)^`(\w+)\.c` .*?^```c\n(.*?)^```", section(PAGE, "## Recipes")))
 (BUILD_LINE,) = blocks(PAGE, "sh")
@@ -80,6 +78,7 @@ def variables(node: Kvd) -> dict[str, str]:
     return {"KVCTL_SERVER": node.server, "KVCTL_TIMEOUT": "60"}
 
 
+@pytest.mark.deep
 def test_recipes_are_short_and_cause_no_warnings(reader: Reader) -> None:
     assert list(RECIPES) == ["config", "counter", "register", "watch", "leader"]
     assert max(source.count("\n") for source in RECIPES.values()) <= 25
@@ -88,6 +87,7 @@ def test_recipes_are_short_and_cause_no_warnings(reader: Reader) -> None:
     reader.type(f"cc {options} $(pkg-config --cflags sunrpc-kv) -c {files}")
 
 
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_commands_print_what_page_shows(reader: Reader) -> None:
     if not (shutil.which("cmake") and shutil.which("nc")):
@@ -105,6 +105,7 @@ def test_commands_print_what_page_shows(reader: Reader) -> None:
                     assert terminal.type(WAIT_FOR_DAEMON)[0] == 0
 
 
+@pytest.mark.deep
 def test_concurrent_counters_lose_nothing(reader: Reader, node: Kvd) -> None:
     counter = reader.build("counter", RECIPES["counter"])
     script = 'seq 100 | xargs -P 10 -I {} "$0"'
@@ -113,6 +114,7 @@ def test_concurrent_counters_lose_nothing(reader: Reader, node: Kvd) -> None:
     assert sorted(map(int, result.stdout.split())) == list(range(1, 101))
 
 
+@pytest.mark.deep
 def test_watcher_sees_services_come_and_go(
     reader: Reader, node: Kvd, processes: list[subprocess.Popen[str]]
 ) -> None:
@@ -143,6 +145,7 @@ def test_watcher_sees_services_come_and_go(
     assert run(*kvctl, "get", "services/web/host-a").stdout == "successor\n"
 
 
+@pytest.mark.deep
 def test_leaders_take_turns(
     reader: Reader, node: Kvd, processes: list[subprocess.Popen[str]]
 ) -> None:
@@ -181,6 +184,7 @@ def test_lines_for_cmake_are_those_of_the_daemon() -> None:
         assert line.replace("(app ", "(daemon ").removesuffix(")") in daemon
 
 
+@pytest.mark.deep
 def test_static_linking(reader: Reader, node: Kvd) -> None:
     compiler, pkg_config = re.findall(r"static linking, use `(.*?)` and `(.*?)`", PAGE)[0]
     (reader.directory / "app.c").write_text(RECIPES["counter"])
@@ -190,6 +194,7 @@ def test_static_linking(reader: Reader, node: Kvd) -> None:
     assert run(reader.directory / "app", env=variables(node)).stdout == "1\n"
 
 
+@pytest.mark.deep
 def test_transaction_moves_job_once(reader: Reader, node: Kvd) -> None:
     (snippet,) = blocks(section(PAGE, "## Other procedures"), "c")
     start = "#include <stdio.h>\n#include <kv_store_call.h>\nint main(void) {\n"
@@ -202,6 +207,7 @@ def test_transaction_moves_job_once(reader: Reader, node: Kvd) -> None:
     assert node.ctl("get", "done") == b"job\n"
 
 
+@pytest.mark.deep
 def test_copy_of_examples_uses_installed_library(reader: Reader, node: Kvd, tmp_path: Path) -> None:
     """As with the wheel, the .x files have no C sources next to them."""
     copy = shutil.copytree(reader.directory / "examples" / "c", tmp_path / "copy")

@@ -83,6 +83,7 @@ def kill(process: Process, store: kvstore.Store, item: kvstore.Item | None) -> N
     store.lease_revoke(item.lease)
 
 
+@pytest.mark.deep
 def test_configuration_file_follows_its_key(tmp_path: Path) -> None:
     file, node = tmp_path / "web/web.conf", Kvd(tmp_path / "node")
     file.parent.mkdir()
@@ -126,7 +127,6 @@ def test_deposed_leader_campaigns_again(store: kvstore.Store, start: Start) -> N
     assert next(leaders).text == "host-a"
 
 
-@pytest.mark.deep
 def test_recipes_carry_on_after_long_outage(tmp_path: Path) -> None:
     """The outage outlasts each default timeout, and every program calls the store in its work."""
     write = 'store.put("{}", "yes"); time.sleep(0.1)'

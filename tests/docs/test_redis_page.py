@@ -48,6 +48,7 @@ def shell(tmp_path: Path, redis_port: int) -> Iterator[Terminal]:
             yield terminal
 
 
+@pytest.mark.deep
 def test_table_of_redis_commands(shell: Terminal) -> None:
     rows = r"^\| [^|]+ \| `(redis-cli [^`]+)` \| `(kvctl [^`]+)` \|$"
     *pairs, (subscribe, watch), (publish, put) = re.findall(rows, REDIS, re.MULTILINE)
@@ -68,6 +69,7 @@ def test_table_of_redis_commands(shell: Terminal) -> None:
     assert shell.type("kvctl put colour --ignore-value --ttl 60")[0] == 0
 
 
+@pytest.mark.deep
 def test_table_of_redis_py_calls(tmp_path: Path, redis_port: int) -> None:
     redis = pytest.importorskip("redis", reason="needs redis-py")
     pairs = re.findall(r"^\| `(r\.[^`]+)` \| `([^`]+)`", REDIS, re.MULTILINE)
@@ -85,6 +87,7 @@ def test_table_of_redis_py_calls(tmp_path: Path, redis_port: int) -> None:
             assert items == {key: (old.get(key), old.ttl(key) > 0) for key in old.scan_iter()}
 
 
+@pytest.mark.deep
 def test_redis_py_and_store_print_the_same(tmp_path: Path, redis_port: int) -> None:
     pytest.importorskip("redis", reason="needs redis-py")
     (program,) = blocks(section(REDIS, "## From redis-py"), "python")

@@ -38,6 +38,7 @@ def in_background(script: str) -> str:
 # ---------------------------------------------------------------------- a first cluster
 
 
+@pytest.mark.deep
 def test_cluster_started_by_hand(user: dict[str, str]) -> None:
     assert TRANSCRIPT in blocks(page("cluster"))
     script = on_free_ports(in_background(typed_commands(TRANSCRIPT)), 9001, 9002, 9003)
@@ -103,6 +104,7 @@ def test_restore_on_own_host(user: dict[str, str]) -> None:
 needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 
 
+@pytest.mark.deep
 @needs_curl
 def test_status_page_commands(user: dict[str, str]) -> None:
     script = typed_commands(page("status-page"))
@@ -239,6 +241,7 @@ def test_web_server_examples(tmp_path: Path) -> None:
 # ---------------------------------------------------------------------- tests with a store
 
 
+@pytest.mark.deep
 def test_store_testing_examples(tmp_path: Path) -> None:
     *tests, program = blocks(page("store-testing"), "python")
     (settings,) = blocks(page("store-testing"), "ini")

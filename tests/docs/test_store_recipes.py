@@ -41,6 +41,7 @@ def run_script(
     return run("sh", "-c", script, "sh", *words, cwd=directory, env=ENVIRONMENT | variables)
 
 
+@pytest.mark.deep
 @needs_jq
 def test_bulk_loading(node: Kvd, tmp_path: Path) -> None:
     (transcript,) = blocks(section(page("kvctl"), "### Bulk loading"))
@@ -122,6 +123,7 @@ def test_failed_kvctl_stops_command(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.deep
 @needs_jq
 def test_deleting_by_pattern(node: Kvd, tmp_path: Path) -> None:
     (script,) = blocks(section(page("kvctl"), "### Deleting many keys"), "sh")
@@ -143,6 +145,7 @@ DATE = f'#!/bin/sh\nexec {shutil.which("date")} -d "$(cat now)" "$@"\n'
 REPORT = '#!/bin/sh\necho started; read -r code; exit "$code"\n'
 
 
+@pytest.mark.deep
 def test_cron_job_runs_once_for_each_date(node: Kvd, tmp_path: Path) -> None:
     (script,), (crontab,) = blocks(CRON, "sh"), blocks(CRON, "text")
     command = crontab.splitlines()[-1].split(maxsplit=5)[5]

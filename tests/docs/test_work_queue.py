@@ -15,8 +15,6 @@ from tests.docs.pages import AWKWARD_KEYS, PROJECT, blocks, page, section
 from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.contract.clients.engines import RealEngine
 
-pytestmark = pytest.mark.deep
-
 TIMEOUT = 60.0
 
 POLICY = """
@@ -131,6 +129,7 @@ def test_claims_are_no_jobs(store: kvstore.Store, start: Callable[[], Worker]) -
     assert start().next_job() == "job"
 
 
+@pytest.mark.deep
 def test_each_job_runs_once(store: kvstore.Store, start: Callable[[], Worker]) -> None:
     for worker in start(), start(), start():
         worker.finish(20)

@@ -13,7 +13,7 @@ from tests.faults.network import CLIENT_HOST, Network, RemoteKvd, address, threa
 from tests.kvstore.cluster import eventually, within
 from tests.kvstore.kvd.api.etcd_compat.nodes import encode
 
-pytestmark = [pytest.mark.deep, pytest.mark.needs("namespaces")]
+pytestmark = pytest.mark.needs("namespaces")
 
 TIMEOUT = 30.0
 HTTP_PORT = 9101

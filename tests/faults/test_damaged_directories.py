@@ -16,8 +16,6 @@ from kvstore._generated import kv
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.deep
-
 KEY_COUNT = 60
 VALUE = b"v" * 5000
 SEGMENT_SIZE = 65536
@@ -147,6 +145,7 @@ def test_node_with_damaged_file_does_not_start(
     damaged.cluster.nodes[1].ctl("put", "meanwhile", damage)
 
 
+@pytest.mark.deep
 def test_damaged_node_is_replaced(damaged: DamagedCluster, tmp_path: Path) -> None:
     """Replace node 3 for good. This must be the last test that uses the cluster."""
     cluster = damaged.cluster
@@ -208,6 +207,7 @@ def check_healed(cluster: Cluster, leader: int, file: Path) -> None:
     assert within(TIMEOUT, lambda: not alarms(node))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "damage", [change_file(flip(0.5)), change_file(cut(0.5)), Path.unlink, remove_directory]
 )
@@ -236,6 +236,7 @@ def test_leader_replaces_unreadable_snapshot(
             assert "ERROR" not in node4.stop(), "the new member reports an error of its own"
 
 
+@pytest.mark.deep
 def test_follower_catches_up_despite_damaged_log_of_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path, segment_size=1 << 20) as cluster:
         leader = cluster.leader()
@@ -255,6 +256,7 @@ def test_follower_catches_up_despite_damaged_log_of_leader(tmp_path: Path) -> No
         assert f"kvd: {node.directory / 'wal'}" in errors
 
 
+@pytest.mark.deep
 def test_damaged_majority_is_restored_from_snapshot(saved: Path, tmp_path: Path) -> None:
     with RestoredCluster(tmp_path / "old", saved) as cluster:
         fill(cluster.servers, "after")

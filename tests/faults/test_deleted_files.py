@@ -15,8 +15,6 @@ from tests.faults.clients import TIMEOUT
 from tests.faults.load import Load, has_equal_data
 from tests.kvstore.cluster import Cluster, Kvd, within
 
-pytestmark = pytest.mark.deep
-
 SEED = int(os.environ.get("SUNRPC_KV_SEED") or 0)
 LAST_FILE = "member"
 """The last file that a node writes when it rewrites its data."""
@@ -30,6 +28,7 @@ def delete_files(directory: Path, rng: random.Random) -> None:
     (directory / LAST_FILE).unlink(missing_ok=True)
 
 
+@pytest.mark.deep
 def test_deleted_files_lose_no_changes(tmp_path: Path) -> None:
     rng = random.Random(SEED)  # noqa: S311 (must be repeatable)
     # With these sizes, a node soon writes several segments and a snapshot.

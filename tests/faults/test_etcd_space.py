@@ -11,8 +11,6 @@ from tests.kvstore.cluster import within
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdNodes
 from tests.linearizability.checker import check
 
-pytestmark = pytest.mark.deep
-
 
 def test_watch_reports_compacted_changes(tmp_path: Path) -> None:
     with (
@@ -40,6 +38,7 @@ def fill(store: kvstore.Store) -> None:
         store.put("large", bytes(1 << 20))
 
 
+@pytest.mark.deep
 def test_full_etcd_rejects_changes_until_space_is_freed(tmp_path: Path) -> None:
     keys = [f"key-{number}" for number in range(3)]
     with (

@@ -12,7 +12,7 @@ from tests.faults.hot_key_processes import PREFIX, open_segment
 from tests.kvstore.cluster import Cluster, within
 from tests.kvstore.hotcache.real_segments import Host
 
-pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.deep]
+pytestmark = pytest.mark.needs("hot keys")
 
 TIMEOUT = 60.0
 MS = 1_000_000
@@ -34,6 +34,7 @@ def wait_until_shared(
     assert within(TIMEOUT, is_cached)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("attempt", range(2))
 def test_resumed_leader_shares_no_stale_value(cluster: Cluster, attempt: int) -> None:
     key = f"paused/{attempt}"

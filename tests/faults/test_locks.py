@@ -12,8 +12,6 @@ from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.kvstore.cluster import Cluster, kvctl, started, within
 from tests.support.environment.network_namespaces import command, first_line
 
-pytestmark = pytest.mark.deep
-
 TTL = 15
 TIMEOUT = 60.0
 
@@ -66,6 +64,7 @@ def exit_code_after(number: signal.Signals) -> int:
     return -number if number is signal.SIGINT else 128 + number
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("kind", ["lock", "elect"])
 def test_next_waiter_acquires_lock_when_holder_ends(
     cluster: Cluster, stack: ExitStack, kind: str
@@ -95,6 +94,7 @@ def test_next_waiter_acquires_lock_when_holder_ends(
             assert code == exit_code_after(end)
 
 
+@pytest.mark.deep
 def test_command_ends_before_its_lock_expires(cluster: Cluster, stack: ExitStack) -> None:
     isolated_node = cluster.followers()[0]
     other_servers = cluster.servers_of(cluster.others(isolated_node))
@@ -128,6 +128,7 @@ def test_waiting_process_stops_on_signal(
     assert holder.process.poll() is None
 
 
+@pytest.mark.deep
 def test_locks_survive_leader_crash(cluster: Cluster, stack: ExitStack) -> None:
     holder = Holder(cluster, stack, "lock", f"--ttl={TTL}", "survives")
     first = holder.wait_for_lock()

@@ -29,7 +29,7 @@ from tests.kvstore.cluster import eventually, kvctl, within
 from tests.kvstore.kvd.api.etcd_compat.nodes import decode, encode
 from tests.support.environment.network_namespaces import command
 
-pytestmark = [pytest.mark.deep, pytest.mark.needs("namespaces")]
+pytestmark = pytest.mark.needs("namespaces")
 
 TIMEOUT = 30.0
 HTTP_PORT = 9101
@@ -142,6 +142,7 @@ def run_kvctl(servers: str, *words: str) -> str:
     return (result.stdout + result.stderr).decode()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("fault", [refused_connections, unknown_names, lost_large_packets])
 async def test_cluster_works_around_broken_link(
     cluster: NamedCluster, fault: Callable[[NamedCluster, int], Any]

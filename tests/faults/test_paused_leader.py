@@ -16,8 +16,6 @@ from tests.faults.network import remote_cluster
 from tests.kvstore.cluster import Cluster
 from tests.kvstore.kvd.service.calls import PROCEDURES, Calls, arguments, header
 
-pytestmark = pytest.mark.deep
-
 TIMEOUT = 60.0
 REQUESTS = [
     {"consistency": consistency, "hops": hops, "deadline_ms": 2000}
@@ -83,6 +81,7 @@ def test_resumed_leader_returns_no_stale_value(cluster: Cluster, attempt: int) -
         assert item.value == b"new"
 
 
+@pytest.mark.deep
 def test_isolated_resumed_leader_returns_no_value(tmp_path: Path) -> None:
     """Cut the network during the pause, so that no message from the successor is waiting."""
     with (

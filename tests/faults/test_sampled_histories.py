@@ -3,14 +3,11 @@
 import random
 from typing import NamedTuple
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.faults.sampled_gets import GetSample, GetSampler
 from tests.linearizability.checker import Call, NotLinearizable, Read, Write, check
-
-pytestmark = pytest.mark.deep
 
 KEY = "k"
 CLIENTS = 2

@@ -9,8 +9,6 @@ import pytest
 from kvstore.kvctl.base.exit_codes import ExitCode
 from tests.support.environment.network_namespaces import PrivateHost, command
 
-pytestmark = pytest.mark.deep
-
 UNRESOLVED = "kv1.example.net:9001"
 
 SERVER = "127.0.0.9"

@@ -8,8 +8,6 @@ from tests.faults.load import Load
 from tests.faults.network import CLIENT_HOST, RemoteCluster
 from tests.kvstore.cluster import kvctl
 
-pytestmark = pytest.mark.deep
-
 LARGE_SIZE = 1_000_000
 
 
@@ -41,6 +39,7 @@ def test_large_value_is_sent_once(remote: RemoteCluster) -> None:
         assert result.stdout == b"x" * LARGE_SIZE + b"\n", result.stderr
 
 
+@pytest.mark.deep
 def test_clients_survive_any_slow_link(remote: RemoteCluster) -> None:
     leader = remote.leader()
     follower, _ = remote.others(leader)

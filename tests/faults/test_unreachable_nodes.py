@@ -13,8 +13,6 @@ from contextlib import contextmanager
 from functools import partial
 from threading import Thread
 
-import pytest
-
 import kvstore
 from kvstore._generated import kv
 from kvstore.kvctl.base.exit_codes import ExitCode
@@ -22,8 +20,6 @@ from rpcgen_py.runtime.transport.client.connect import connect
 from tests.faults.network import CLIENT_HOST, RemoteCluster, thread_on
 from tests.kvstore.cluster import CompletedProcess, kvctl, run_until_exit_code, within
 from tests.kvstore.kvd.service.calls import Calls, arguments
-
-pytestmark = pytest.mark.deep
 
 TIME_LIMIT = 25.0
 """Time limit in seconds for operations that take one or two on an idle machine. If a client does

@@ -65,6 +65,7 @@ def test_user_is_admitted(directory: Path, client: list[str]) -> None:
     assert result.stdout == f"user {os.geteuid()}: Lunch at noon\n", result
 
 
+@pytest.mark.deep
 @pytest.mark.needs("other users")
 def test_only_members_of_group_are_admitted(directory: Path, client: list[str]) -> None:
     with serving(directory, "--users=4242", "--groups=50") as (server, port):

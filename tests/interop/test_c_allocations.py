@@ -12,8 +12,6 @@ from tests.interop.c_programs import SOURCES
 from tests.kvstore.cluster import Kvd, tls_flags
 from tests.support.environment.certificates import authority
 
-pytestmark = pytest.mark.deep
-
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kvd]:
@@ -37,6 +35,7 @@ def test_every_function_is_an_operation() -> None:
     assert set(procedures) == set(re.findall(r"(?:READ|CHANGE)\(call_(\w+)", source))
 
 
+@pytest.mark.deep
 def test_store_in_use(operations: Operations, node: Kvd) -> None:
     for name in operations.names():
         assert count_failures(operations, "warm", name, node) >= 6, name
@@ -55,6 +54,7 @@ def test_hot_keys(operations: Operations, node: Kvd) -> None:
     assert count_failures(operations, "cold", "get", node, 60_000) > plain
 
 
+@pytest.mark.deep
 def test_tls_and_login(
     operations: Operations, library: CLibrary, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

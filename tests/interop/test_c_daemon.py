@@ -20,8 +20,6 @@ from tests.kvstore.contract.clients.engines import RealEngine, restored
 from tests.kvstore.contract.clients.proxy import Proxy
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.deep
-
 SOURCE = PROJECT / "examples" / "c" / "daemon" / "daemon.c"
 
 

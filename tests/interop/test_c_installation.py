@@ -18,8 +18,6 @@ from tests.kvstore.cluster import Kvd
 from tests.recorded.versions import THIS_VERSION
 from tests.support.environment.source_tree import copy_source
 
-pytestmark = pytest.mark.deep
-
 MAJOR, MINOR, PATCH = map(int, re.findall(r"\d+", THIS_VERSION)[:3])
 VERSION, NUMBER = f"{MAJOR}.{MINOR}.{PATCH}", MAJOR * 10000 + MINOR * 100 + PATCH
 GREETING = f"hello {NUMBER} {NUMBER}\n"
@@ -89,16 +87,19 @@ def test_program_with_the_shared_library(host: Host) -> None:
     assert host.run("pkg-config --modversion sunrpc-kv") == f"{VERSION}\n"
 
 
+@pytest.mark.deep
 def test_static_program(host: Host) -> None:
     assert host.run(f"cc -static app.c {STATIC} -o static; ./static") == GREETING
 
 
+@pytest.mark.deep
 def test_program_may_have_its_own_codecs(host: Host) -> None:
     host.run("cp source/interfaces/kv.x .; rpcgen -h -o kv.h kv.x; rpcgen -c -o kv_xdr.c kv.x")
     assert host.run(f"cc {THUNKS} app.c kv_xdr.c {ARCHIVE} -o codecs; ./codecs") == GREETING
     assert "libsunrpc-kv" not in host.run("readelf -d codecs")
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("libraries", [SHARED, ARCHIVE], ids=["shared", "static"])
 def test_plugin_can_be_unloaded_before_a_fork(host: Host, libraries: str) -> None:
     host.run(f"cc -shared -fPIC app.c {libraries} -o plugin.so; cc plugin_host.c -ldl -o loader")
@@ -120,6 +121,7 @@ def test_codes_are_those_of_the_interface() -> None:
         assert getattr(kv, name, None) == (None if int(code) < 0 else int(code)), name
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("language", ["c -std=c99", "c++ -std=c++11"])
 def test_headers_are_standard(host: Host, language: str) -> None:
     compiler = "gcc" if language.startswith("c ") else require_clang()
@@ -133,6 +135,7 @@ def test_headers_are_standard(host: Host, language: str) -> None:
     host.run(f"{strict} calls.c {SHARED} -o strict; ./strict")
 
 
+@pytest.mark.deep
 def test_staged_installation_and_its_removal(host: Host) -> None:
     options = f"{GCC} PREFIX=/usr DESTDIR=$PWD/stage"
     host.run(f"umask 077; {MAKE} install {options}")
@@ -148,6 +151,7 @@ def test_staged_installation_and_its_removal(host: Host) -> None:
     assert host.files("stage") == set()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("option", ["PREFIX=~/.local", "LIBDIR=lib64", "PREFIX=$PWD/a b"])
 def test_directory_that_pkg_config_cannot_use(host: Host, option: str) -> None:
     output = host.run(f'! {MAKE} install {GCC} PREFIX=$PWD/unused "{option}" 2>&1')
@@ -167,6 +171,7 @@ def test_changed_options_are_recorded(host: Host) -> None:
         assert option.partition("=")[2].replace("'", "") in record
 
 
+@pytest.mark.deep
 def test_clang_builds_it_without_openssl(host: Host) -> None:
     host.run("mkdir -p broken/openssl; echo '#error' > broken/openssl/ssl.h")
     options = f"CC={require_clang()} TLS=0 CPPFLAGS=-I$PWD/broken BUILD=plain PREFIX=$PWD/plain"

@@ -218,7 +218,6 @@ def test_signals_keep_attempts_short_in_a_long_outage(driver: Path, proxy: Proxy
     assert proxy.received("KV_STATUS")[0].header.deadline_ms <= 3000
 
 
-@pytest.mark.deep
 def test_restore_is_reported_despite_signals(driver: Path, tmp_path: Path) -> None:
     with Kvd(tmp_path / "old") as node, connect(driver, node.server) as client:
         node.ctl("snapshot", "save", str(tmp_path / "backup"))

@@ -94,7 +94,6 @@ def test_registration_follows_its_value_and_reports_a_conflict(client: CStore) -
     assert client.call("register", b"k", b"ready", HOUR_MS).code == KV_CONFLICT
 
 
-@pytest.mark.deep
 def test_renewal_keeps_trying_while_its_lease_lasts(client: CStore, cluster: Cluster) -> None:
     """A caller that pauses for a third of the TTL after an error has no other chance."""
     client.call("register", b"k", b"v", 6000)

@@ -27,8 +27,6 @@ from tests.kvstore.kvctl.scripted_server import (
 )
 from tests.support.environment.certificates import authority
 
-pytestmark = pytest.mark.deep
-
 KV_BAD_REPLY = -3
 RECORD_MAX, FRAGMENTS_MAX = 16 << 20, 1 << 16
 STATUS = 1

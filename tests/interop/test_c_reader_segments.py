@@ -28,7 +28,7 @@ from tests.kvstore.hotcache.real_segments import memory_file
 from tests.kvstore.kvctl.scripted_server import error, item
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.needs("hot keys"), pytest.mark.deep]
+pytestmark = pytest.mark.needs("hot keys")
 
 
 @pytest.fixture
@@ -152,6 +152,7 @@ def test_node_catches_up_before_each_load(
     assert step > 5
 
 
+@pytest.mark.deep
 def test_random_damage_gives_no_wrong_value(node: FakeNode, reader: CReader) -> None:
     rng, memory = random.Random(2), node.segment.memory  # noqa: S311 (test data)
     assert reader.get(b"k").is_hit

@@ -19,8 +19,6 @@ from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line, stop
 
-pytestmark = pytest.mark.deep
-
 LARGE = random.Random(31).randbytes(kv.KV_VALUE_MAX)  # noqa: S311 (noise, not a secret)
 """The longest allowed value. libtirpc sends it in many fragments."""
 
@@ -237,6 +235,7 @@ class Watcher:
         self.events += events
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("end", ["killed", "stopped"])
 def test_c_clients_survive_change_of_leader(c_builder: CBuilder, tmp_path: Path, end: str) -> None:
     program = c_builder.client("kv")

@@ -22,8 +22,6 @@ from tests.rpcgen_py.runtime.transport.harness import (
 )
 from tests.rpcgen_py.runtime.transport.service import HOLD, PROGRAM, VERSION
 
-pytestmark = pytest.mark.deep
-
 IGNORING_SIGPIPE = ["sh", "-c", 'trap "" PIPE; exec "$@"', "sh"]
 
 VXI11_CLIENT = f"""

@@ -35,8 +35,6 @@ from tests.interop.python_programs import (
 from tests.interop.torture import C_GREETING, MULTI_FRAGMENT, Calls, Torture, unions_in
 from tests.support.plugins.operation_counts import operation_counts
 
-pytestmark = pytest.mark.deep
-
 SMALL_BUFFER = 1_000
 """A buffer size for libtirpc that splits a record of 300,000 bytes into hundreds of fragments."""
 
@@ -112,6 +110,7 @@ def find_differences(
     ]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_c_client_with_python_server(
     torture: Torture, c_builder: CBuilder, python_server: ServerAddresses, transport: str

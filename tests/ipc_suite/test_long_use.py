@@ -174,8 +174,8 @@ mount -t tmpfs none {DIRECTORY} && mkdir {QUEUES} && mount -t mqueue none {QUEUE
 """
 
 
-@pytest.mark.needs("namespaces")
 @pytest.mark.deep
+@pytest.mark.needs("namespaces")
 @pytest.mark.parametrize("repetitions", [1000, pytest.param(5000, marks=pytest.mark.deep)])
 @pytest.mark.parametrize(
     "kind",

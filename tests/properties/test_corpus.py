@@ -26,8 +26,6 @@ from tests.properties.codec_agreement import (
 )
 from tests.rpcgen_py.compiler.compiling import assert_tidy
 
-pytestmark = pytest.mark.deep
-
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -107,6 +105,7 @@ def test_invalid_file_is_rejected(rejected: Path) -> None:
     assert REJECTED[file_key(rejected)] in str(error.value)
 
 
+@pytest.mark.deep
 def test_codecs_agree_with_dynamic(
     accepted: Path, compile_source: Callable[[Path], CompiledUnit]
 ) -> None:
@@ -121,6 +120,7 @@ def test_codecs_agree_with_dynamic(
         agree(type_)
 
 
+@pytest.mark.deep
 def test_generated_modules_pass_ruff_and_mypy(
     request: pytest.FixtureRequest, root: Path, compile_source: Callable[[Path], CompiledUnit]
 ) -> None:

@@ -12,11 +12,11 @@ from tests.recorded.cluster import load_history, read_history, restore_files
 from tests.recorded.versions import for_each_version
 from tests.support.environment.network_namespaces import command
 
-pytestmark = pytest.mark.deep
 LATER_RELEASE = [sys.executable, "-m", "tests.kvstore.kvd.later_release"]
 """The kvd of a simulated future release, which supports the next feature level."""
 
 
+@pytest.mark.deep
 @for_each_version
 def test_recorded_cluster_starts(files: Path, tmp_path: Path) -> None:
     restore_files(files, tmp_path)
@@ -53,6 +53,7 @@ def levels(cluster: Cluster) -> str:
     return "".join(node.properties()["feature_level"] for node in cluster.nodes.values())
 
 
+@pytest.mark.deep
 @for_each_version
 def test_rolling_upgrade_and_rejected_downgrade(files: Path, tmp_path: Path) -> None:
     restore_files(files, tmp_path)

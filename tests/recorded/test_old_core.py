@@ -22,8 +22,6 @@ from tests.recorded.cluster import load_history, read_history, restore_files
 from tests.recorded.versions import HERE
 from tests.support.environment.network_namespaces import command
 
-pytestmark = pytest.mark.deep
-
 FILES = HERE / "21f0a0bb5"
 PROGRAM = raft.RAFT_V2.program
 ADVICE = "uses version 1 of the peer protocol, .* upgrade all nodes together"
@@ -57,6 +55,7 @@ def test_recorded_log_has_changes_after_its_snapshot(recorded: Cluster) -> None:
     assert snapshot_index < changes[0] < log.hard_state.commit < changes[-1]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("first", "last", "expected_voters"), [((2, 3, 5), 4, [2, 3, 4, 5]), ((3, 4, 5), 2, [2, 3, 4])]
 )
@@ -113,6 +112,7 @@ def show_warnings(node: Kvd) -> None:
     node.program = ["sh", "-c", 'exec "$0" "$@" 2>&1', command("kvd")]
 
 
+@pytest.mark.deep
 def test_old_and_new_nodes_refuse_each_other(recorded: Cluster, tmp_path: Path) -> None:
     new, old = recorded.nodes[3], recorded.nodes[4]
     recorded.start(3, 4)  # until the log has node 4's present address

@@ -79,6 +79,7 @@ def serve_in_event_loop(directory: Path) -> list[str]:
     return asyncio.run(serve())
 
 
+@pytest.mark.deep
 def test_commands_and_servers(system: System, tmp_path: Path) -> None:
     for serve in (serve_in_threads, serve_in_event_loop):
         assert system(serve, tmp_path) == ["8\n", "8"] * 2

@@ -19,8 +19,6 @@ from tests.support.environment.kerberos_realm import ALICE, SCRIPT, Realm, requi
 from tests.support.environment.network_namespaces import PrivateHost, command
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.deep
-
 PROTECTIONS = {"krb5": "none", "krb5i": "integrity", "krb5p": "privacy"}
 
 CALC = "calc@localhost"
@@ -181,6 +179,7 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Host]:
         yield Host(private_host, tmp_path_factory.mktemp("host"))
 
 
+@pytest.mark.deep
 def test_client_calls_kadmind(host: Host) -> None:
     """Call both of kadmind's programs: administration and incremental propagation (iprop)."""
     host.configure("acl", "alice@EXAMPLE.TEST *\nkiprop/localhost@EXAMPLE.TEST p\n")
@@ -204,6 +203,7 @@ def test_client_calls_kadmind(host: Host) -> None:
         assert host.call(*options, HERE / "kadm.x", "IPROP_GET_UPDATES", NO_UPDATE)
 
 
+@pytest.mark.deep
 @pytest.mark.skipif(shutil.which("ganesha.nfsd") is None, reason="needs ganesha.nfsd")
 def test_client_calls_ganesha(host: Host) -> None:
     configuration = host.configure("ganesha.conf", GANESHA)

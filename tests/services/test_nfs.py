@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from tests.support.environment.network_namespaces import PrivateHost
 
 
-pytestmark = pytest.mark.deep
-
 HERE = Path(__file__).parent
 
 
@@ -74,6 +72,7 @@ def run(host: PrivateHost, directory: Path, line: str) -> str:
     return host.run("sh", "-c", script).stdout
 
 
+@pytest.mark.deep
 def test_documented_commands_read_file(tmp_path: Path) -> None:
     consoles = re.findall(r"^```console\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
     steps = re.findall(r"^\$ (.*)\n((?:[^$].*\n)*)", "".join(consoles), re.MULTILINE)
@@ -95,6 +94,7 @@ def test_documented_commands_read_file(tmp_path: Path) -> None:
         assert (directory / "large").read_bytes() == large
 
 
+@pytest.mark.deep
 def test_documented_reserved_port_is_accepted(tmp_path: Path) -> None:
     argument = 'auth=user, source_port="reserved")'
     assert argument in PAGE

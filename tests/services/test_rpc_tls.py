@@ -18,8 +18,6 @@ from tests.services.c_peers import build_tls_proxy, run_client, running_server
 from tests.support.environment.certificates import authority
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.deep
-
 ALICE = "CN=alice,O=Example"
 """The subject of the client's certificate."""
 

@@ -79,7 +79,6 @@ def instrument(vxi11: Any) -> Iterator[str]:
         yield str(address)
 
 
-@pytest.mark.deep
 @pytest.mark.skipif(find_spec("vxi11") is None, reason="python-vxi11 is not installed")
 def test_python_vxi11_queries_generated_server(instrument: str) -> None:
     port = instrument.rpartition(":")[2]

@@ -9,8 +9,6 @@ import pytest
 
 from tests.support.environment.network_namespaces import PrivateHost, command
 
-pytestmark = pytest.mark.deep
-
 INTERFACE = Path("/usr/include/rpcsvc/yp.x")
 YPPROG = 100004
 MAP = {f"colour{number:03}": f"value {number}" for number in range(300)}

@@ -67,6 +67,7 @@ def used_fields(value: object) -> Iterator[str]:
                 yield from used_fields(content)
 
 
+@pytest.mark.deep
 def test_simulator_sends_every_command_and_option() -> None:
     missing = set(declared_fields(commands.command))
     assert {"command_change_COMMAND_TIME.second", "command_span.stop"} <= missing

@@ -94,7 +94,6 @@ def test_run_is_independent_of_hash_seed() -> None:
     assert first.count(b"\n") > 500
 
 
-@pytest.mark.deep
 def test_failed_run_leaves_no_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     MUTANTS["count ttl from reply to renewal"].apply(monkeypatch)
     world = Programs(0, client_mutants.LEASES)

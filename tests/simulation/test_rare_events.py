@@ -28,8 +28,6 @@ from tests.simulation.scenario import (
 from tests.simulation.store import Nodes
 from tests.simulation.world import MS
 
-pytestmark = pytest.mark.deep
-
 MAX_SEEDS = 50
 
 
@@ -195,6 +193,7 @@ AIMS = {
 }  # fmt: skip
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("aim", AIMS.values(), ids=AIMS)
 def test_events_are_reached_without_violations(aim: Aim, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL)  # nodes would log hundreds of faults

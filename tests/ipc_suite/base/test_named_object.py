@@ -127,7 +127,6 @@ def test_list_shows_users_in_other_containers(name: str) -> None:
     shared.close()
 
 
-@pytest.mark.deep
 @pytest.mark.needs("namespaces")
 def test_users_are_found_by_file_not_by_path(name: str, tmp_path: Path) -> None:
     """One container has its own object at the same path, and one has this object at another."""

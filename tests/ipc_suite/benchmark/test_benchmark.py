@@ -38,9 +38,9 @@ def benchmark(*options: str, directory: Path) -> subprocess.CompletedProcess[str
     )
 
 
+@pytest.mark.deep
 @needs_posix_ipc
 @needs_sysv_ipc
-@pytest.mark.deep
 def test_benchmark_prints_table(tmp_path: Path) -> None:
     process = benchmark("--msg-size=10kB", directory=tmp_path)
     assert (process.stderr, process.returncode) == ("", 0)
@@ -70,6 +70,7 @@ def test_unwritable_page_is_rejected_before_measuring(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.deep
 def test_missing_grpc_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "grpc", None)
     grpc, pipe = compare(
@@ -85,9 +86,9 @@ def test_missing_grpc_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     assert pipe.measured[10] is not None
 
 
+@pytest.mark.deep
 @needs_posix_ipc
 @needs_sysv_ipc
-@pytest.mark.deep
 def test_html_page_has_all_mechanisms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("grpc", reason="needs the bench extra")
     monkeypatch.setenv("TMPDIR", str(tmp_path))

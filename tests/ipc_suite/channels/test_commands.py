@@ -98,7 +98,6 @@ def test_command_with_invalid_utf8_is_printed(name: str) -> None:
 
 
 @needs_posix_ipc
-@pytest.mark.deep
 def test_submit_times_out_on_full_queue(name: str) -> None:
     option = f"--name={name}"
     with running("dispatcher", option, setting="jobs.MAX_PENDING = 1"):

@@ -130,6 +130,7 @@ def test_sleepers_notice_dead_holder(name: str) -> None:
     os.close(writer)
 
 
+@pytest.mark.deep
 def test_slots_of_killed_readers_are_reused(name: str) -> None:
     lock = ReadWriteLock(name)
     readers = wait_queue.MAX_WAITERS // 2

@@ -20,6 +20,7 @@ from tests.ipc_suite.conftest import CODE, killed_at_each_step
 from tests.support.processes.breakpoints import fork, was_killed
 
 
+@pytest.mark.deep
 def test_threads_exclude_each_other(name: str) -> None:
     mutex = Mutex(name)
     number = 0

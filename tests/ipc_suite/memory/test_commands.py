@@ -21,6 +21,7 @@ def leftovers(name: str) -> list[Path]:
     return list(DIRECTORY.glob(f"ipc_suite.*.ipc_suite-{name}-*"))
 
 
+@pytest.mark.deep
 def test_ring_command_loses_no_message() -> None:
     process = run("ring", "--buffer-size=64KiB", "--iterations=9k", "-o", "json")
     rows = json.loads(process.stdout)

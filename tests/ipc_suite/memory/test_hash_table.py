@@ -107,6 +107,7 @@ print(HashTable(NAME)["today"], bytes(SystemVSegment(NAME).memory[:4]))
 """
 
 
+@pytest.mark.deep
 @needs_sysv_ipc
 def test_unclosed_table_keeps_its_data(name: str) -> None:
     """Open the objects 2,000 times without closing them, which must not use up descriptors."""

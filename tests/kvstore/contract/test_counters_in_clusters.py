@@ -11,8 +11,6 @@ from tests.kvstore.cluster import Cluster, kvctl, run_in_threads, within
 from tests.kvstore.contract.clients.engines import QUICK_ELECTION
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd, EtcdNodes
 
-pytestmark = pytest.mark.deep
-
 CLIENTS, INCREMENTS = 16, 20
 
 
@@ -47,6 +45,7 @@ def log_length(node):
     return node.status().commit_index
 
 
+@pytest.mark.deep
 def test_contention_adds_no_log_entries(cluster):
     node = cluster.nodes[1]
     before = log_length(node)
@@ -88,6 +87,7 @@ def test_kvctl(cluster):
     assert b"'n': its value is not a signed 64-bit decimal number" in result.stderr
 
 
+@pytest.mark.deep
 def test_each_increment_counts_once_when_the_leader_is_killed(cluster):
     leader = cluster.nodes[1 if isinstance(cluster, EtcdNodes) else cluster.leader()]
     try:

@@ -161,6 +161,7 @@ def test_namespaces_are_separate(nodes: Nodes, name: str) -> None:
             assert [item.value for item in reply.result.ok.items] == [b"in " + namespace]
 
 
+@pytest.mark.deep
 def test_export_has_keys_of_all_namespaces(
     nodes: Nodes, name: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -23,10 +23,9 @@ from tests.interop.c_reader import GEOMETRY, build_driver, c_reader, fake_node
 
 HERD = shutil.which(Path(__file__).parents[3] / "build/herd/herd7") or shutil.which("herd7")
 
-pytestmark = [
-    pytest.mark.deep,
-    pytest.mark.skipif(HERD is None, reason="needs herd7: run `.ci/install_herd build/herd`"),
-]
+pytestmark = pytest.mark.skipif(
+    HERD is None, reason="needs herd7: run `.ci/install_herd build/herd`"
+)
 
 START = {"version": 6, "lease": 1, "gate": 1}
 """The initial values. All others are 0."""
@@ -135,6 +134,7 @@ def test_release_and_acquire_make_a_barrier(variant: str, tmp_path: Path) -> Non
     assert is_allowed(SHORTEST, LOCK_VARIANTS[variant], tmp_path) == LOCK_VARIANTS[variant].is_wrong
 
 
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_c_reader_loads_words_as_in_scenarios(tmp_path_factory: pytest.TempPathFactory) -> None:
     driver = build_driver(build_library(tmp_path_factory))

@@ -31,7 +31,6 @@ def run_ok(kvd: Kvd, *arguments: str | bytes, stdin: bytes = b"") -> bytes:
     return result.stdout
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("source", ["argument", "stdin", "dash", "file", "dash as file"])
 @pytest.mark.parametrize(
     "value", [b"text", "Grüße 🌍".encode(), b"\xff\xfe", b"-x", b"a\nb\n", BINARY]
@@ -61,7 +60,6 @@ def test_empty_argument_is_a_value(kvd: Kvd) -> None:
     assert run_ok(kvd, "get", "--raw", "bytes") == b""
 
 
-@pytest.mark.deep
 def test_binary_key(kvd: Kvd) -> None:
     key = b"k\xff\xfe \n"
     run_ok(kvd, "put", key, "x")
@@ -155,7 +153,6 @@ def test_get_range_as_json_and_table(fruit: Kvd) -> None:
     ]
 
 
-@pytest.mark.deep
 def test_get_at_old_revision(kvd: Kvd) -> None:
     first = json.loads(run_ok(kvd, "put", "past", "one", "-o", "json"))["revision"]
     run_ok(kvd, "put", "past", "two")
@@ -169,7 +166,6 @@ def test_get_at_old_revision(kvd: Kvd) -> None:
     assert b"revision 1000000 does not exist yet" in future.stderr
 
 
-@pytest.mark.deep
 def test_status(kvd: Kvd) -> None:
     run_ok(kvd, "put", "counted", "1")
     (status,) = json.loads(run_ok(kvd, "status", "-o", "json"))
@@ -344,7 +340,6 @@ def test_error_names_all_unreachable_servers() -> None:
         assert f"localhost:{port}" in result.stderr.decode()
 
 
-@pytest.mark.deep
 def test_environment_sets_defaults(kvd: Kvd) -> None:
     variables = {
         "KVCTL_SERVER": kvd.server,
@@ -388,7 +383,6 @@ def test_closed_pipe_ends_command_silently(kvd: Kvd) -> None:
     assert (result.stderr, result.returncode) == ("", 141)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("shell", "code", "message"),
     [

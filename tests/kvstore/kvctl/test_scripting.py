@@ -84,7 +84,6 @@ def test_signal_ends_watch_and_command(kvd: Kvd, script: str) -> None:
         assert (process.returncode, errors) == (128 + signal.SIGTERM, "")
 
 
-@pytest.mark.deep
 def test_put_with_ttl(kvd: Kvd) -> None:
     for key in ("short", "kept", "renewed"):
         assert kvctl("put", "--ttl", "1s", key, "v", server=kvd.server).returncode == 0
@@ -224,7 +223,6 @@ def home_environment(tmp_path: Path) -> dict[str, str]:
     return ENVIRONMENT | {"HOME": str(tmp_path)}
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(("words", "expected"), COMPLETIONS)
 def test_bash_completion(
     words: list[str], expected: set[str], home_environment: dict[str, str]
@@ -244,7 +242,6 @@ def test_bash_completion(
     assert bool(expected) == bool(completions)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(("words", "expected"), COMPLETIONS)
 def test_fish_completion(
     words: list[str], expected: set[str], home_environment: dict[str, str]
@@ -262,7 +259,6 @@ def test_fish_completion(
     assert bool(expected) == bool(completions)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(("words", "expected"), COMPLETIONS)
 def test_zsh_completion(
     words: list[str], expected: set[str], home_environment: dict[str, str]

@@ -40,7 +40,7 @@ def run_kvd_to_exit(*options: str, **variables: str) -> tuple[int, str, str]:
     return result.returncode, result.stdout, result.stderr
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_node(tmp_path: Path, number: signal.Signals) -> None:
     with Kvd(tmp_path, "--id=7") as node:
@@ -66,7 +66,7 @@ def test_simultaneous_signals_count_once(tmp_path: Path) -> None:
         assert (out, err, node.process.returncode) == ("kvd: stopping\n", "", 0)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 def test_data_directory_in_use_is_rejected(tmp_path: Path) -> None:
     with Kvd(tmp_path) as node:
         code, _, error = run_kvd_to_exit("--port=0", f"--data-dir={tmp_path}")
@@ -141,7 +141,7 @@ def test_default_data_directory_contains_node_id(tmp_path: Path) -> None:
     assert first == f"kvd: node 3, data in {directory}\n"
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 def test_default_address_is_loopback(tmp_path: Path) -> None:
     with Kvd(tmp_path) as node:
         ready = node.output[-1].partition(" ready at ")[2].split(", ")
@@ -151,7 +151,7 @@ def test_default_address_is_loopback(tmp_path: Path) -> None:
             assert kvctl("status", server=f"{host}:{node.port}").returncode == 0
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 def test_listen_options(tmp_path: Path) -> None:
     path = tmp_path / "kv.sock"
     options = ("--listen=127.0.0.2", f"--listen=unix://{path}", "--advertise=localhost:9001")
@@ -165,7 +165,7 @@ def test_listen_options(tmp_path: Path) -> None:
     assert not path.exists()
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize(
     ("options", "message"),
     [

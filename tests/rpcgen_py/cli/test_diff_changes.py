@@ -464,7 +464,6 @@ def test_many_recursive_types_take_little_time(load_text: LoadText) -> None:
     assert time.monotonic() - start_time < 20
 
 
-@pytest.mark.deep
 def test_interface_has_no_difference_from_itself(corpus: Path) -> None:
     for file in ("pynfs/nfs4.x", "stellar/Stellar-SCP.x", "goxdr/testxdr.x", "linux/nlm4.x"):
         assert differences(load([corpus / file]), load([corpus / file])) == []

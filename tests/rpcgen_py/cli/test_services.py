@@ -95,7 +95,6 @@ def drop_port_111(private_host: PrivateHost, kind: socket.SocketKind) -> Iterato
         yield
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("transport", "blocked"), [("udp", socket.SOCK_STREAM), ("tcp", socket.SOCK_DGRAM)]
 )
@@ -108,7 +107,6 @@ def test_rpcbind_over_only_one_transport(
     assert {row["program"] for row in rows} == {100000}
 
 
-@pytest.mark.deep
 def test_silent_host_times_out(private_host: PrivateHost) -> None:
     with ExitStack() as stack:
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
@@ -145,7 +143,6 @@ def test_hanging_server_has_no_reply(private_host: PrivateHost) -> None:
     assert states(rows, CALC) == {"tcp": "no reply", "udp": "not listening"}
 
 
-@pytest.mark.deep
 def test_running_and_killed_servers_with_rpcbind() -> None:
     with PrivateHost(rpcbind=True) as host:
         server = host.start(command("calc-server"))
@@ -173,7 +170,6 @@ def _children(pid: int) -> list[int]:
     return [int(child) for child in children] or [pid]
 
 
-@pytest.mark.deep
 def test_server_written_in_c() -> None:
     """Ping Debian's rstatd, which lacks version 4 and only supports UDP."""
     if not Path("/usr/sbin/rpc.rstatd").exists():

@@ -163,7 +163,6 @@ def test_data_sent_before_server_connection_arrives(tmp_path: Path) -> None:
                     assert read_to_end(connection) == data
 
 
-@pytest.mark.deep
 def test_reset_is_forwarded_in_both_directions(tmp_path: Path) -> None:
     linger = b"\1\0\0\0\0\0\0\0"  # SO_LINGER with timeout 0: close() resets the connection
     with start_trace_to_socket(tmp_path) as (server, trace):
@@ -182,7 +181,6 @@ def test_reset_is_forwarded_in_both_directions(tmp_path: Path) -> None:
         assert [exchange["status"] for exchange in trace.exchanges()] == ["no reply", "no reply"]
 
 
-@pytest.mark.deep
 def test_many_connections(tmp_path: Path) -> None:
     with start_trace_to_socket(tmp_path) as (server, trace):
         clients = [connect(trace.port) for _ in range(100)]
@@ -204,7 +202,6 @@ def test_many_connections(tmp_path: Path) -> None:
         assert all(exchange["arguments"]["a"] == exchange["result"] for exchange in exchanges)
 
 
-@pytest.mark.deep
 def test_missing_server_resets_client(tmp_path: Path) -> None:
     with server_socket() as server:
         port = server.getsockname()[1]
@@ -255,7 +252,6 @@ def exchange_calls(port: int, server: socket.socket, count: int) -> None:
                 assert client.recv(100) == record(reply(number))
 
 
-@pytest.mark.deep
 def test_connections_wait_for_free_descriptors(tmp_path: Path) -> None:
     def limit_descriptors() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
@@ -288,7 +284,6 @@ def test_connections_wait_for_free_descriptors(tmp_path: Path) -> None:
     assert "Traceback" not in err
 
 
-@pytest.mark.deep
 def test_full_disk_stops_trace(tmp_path: Path) -> None:
     def limit_file_size() -> None:
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
@@ -302,7 +297,6 @@ def test_full_disk_stops_trace(tmp_path: Path) -> None:
     assert trace.process.returncode == 2
 
 
-@pytest.mark.deep
 def test_closed_output_stops_trace(tmp_path: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)  # at once, so that no child process inherits it
@@ -312,7 +306,6 @@ def test_closed_output_stops_trace(tmp_path: Path) -> None:
         assert trace.process.wait(READY_WITHIN) == 128 + signal.SIGPIPE
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     [
@@ -332,7 +325,6 @@ def test_wrong_usage(words: list[str], code: int, error: str) -> None:
     assert result.stderr.count("\n") == 1
 
 
-@pytest.mark.deep
 def test_used_port_is_reported(tmp_path: Path) -> None:
     with server_socket() as server:
         port = server.getsockname()[1]
@@ -346,7 +338,6 @@ def test_used_port_is_reported(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.deep
 def test_registered_trace_replaces_server_in_rpcbind(tmp_path: Path) -> None:
     with PrivateHost(rpcbind=True) as host:
         server = host.start(command("calc-server"), "--no-register", "--port=4045")

@@ -188,7 +188,7 @@ def test_invalid_address_is_rejected(text: str, word: str) -> None:
     assert repr(text) in str(excinfo.value)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @given(st.text(max_size=30))
 def test_random_text_is_parsed_or_rejected(text: str) -> None:
     try:

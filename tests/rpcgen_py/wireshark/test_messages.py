@@ -207,6 +207,7 @@ def test_info_column_begins_with_outer_values(tmp_path: Path) -> None:
     assert line == f"ORDER V1 SEND Call {expected}"
 
 
+@pytest.mark.deep
 def test_char_arrays_are_shown_as_text(tmp_path: Path) -> None:
     source = tmp_path / "names.x"
     source.write_text(

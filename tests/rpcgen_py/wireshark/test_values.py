@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from rpcgen_py.dynamic.names import QualifiedProcedure
     from rpcgen_py.runtime.xdr.interpreter.types import Encodable
 
+pytestmark = pytest.mark.deep
+
 
 Leaf = tuple[str, Any]
 """A field's filter name and its value."""
@@ -161,7 +163,6 @@ def numbers(declaration: QualifiedProcedure) -> tuple[int, int, int]:
     return program, version, procedure
 
 
-@pytest.mark.deep
 def test_random_values_are_shown(unit: ir.Unit, tmp_path: Path) -> None:
     scripts = [tshark.write_dissector(unit, tmp_path)]
     names = tshark.filter_names(scripts, "torture_prog")
@@ -196,7 +197,6 @@ def test_random_values_are_shown(unit: ir.Unit, tmp_path: Path) -> None:
     check()
 
 
-@pytest.mark.deep
 def test_random_bytes_cause_no_lua_error(unit: ir.Unit, tmp_path: Path) -> None:
     generator = random.Random(17)  # noqa: S311 (the same bytes in each run)
     capture = Capture()

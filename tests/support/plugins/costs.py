@@ -2,7 +2,7 @@
 
 A test's cost is the CPU time of pytest's process and all its descendants, such as nodes and
 compilers. Fixtures that several tests share count only toward their file, but a cheap test may be
-deep because they are costly.
+deep because they are costly. Tests of the core, and deep ones with a reason, may cost anything.
 """
 
 import os
@@ -15,6 +15,8 @@ from time import monotonic
 from typing import NamedTuple
 
 import pytest
+
+from tests.support.plugins.selection import is_in_core
 
 MAX_CPU_SECONDS = 0.5
 """A test is deep if its cases cost more than this on average."""
@@ -87,7 +89,7 @@ class CostMeter:
                 cpu_seconds=total.cpu_seconds,
                 own_cost=[whole - part for whole, part in zip(total, self._shared, strict=True)],
                 is_deep=marker is not None,
-                has_reason=bool(marker and marker.args),
+                is_exempt=is_in_core(item) or bool(marker and marker.args),
             )
         return report
 
@@ -107,7 +109,7 @@ class CostReport:
         elif report.when == "teardown":
             self._files[report.fspath] += report.cpu_seconds
             self._shared[report.fspath] += report.cpu_seconds - report.own_cost[0]
-            if not (report.has_reason or report.nodeid in self._incomplete):
+            if not (report.is_exempt or report.nodeid in self._incomplete):
                 function = report.nodeid.partition("[")[0]
                 self._functions[function, report.is_deep].append(Cost(*report.own_cost))
 

@@ -74,7 +74,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(trylast=True)  # after `-k` and `-m`
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    tests = list(filter(_is_in_core, items)) if config.getoption("core") else items
+    tests = list(filter(is_in_core, items)) if config.getoption("core") else items
     if commit := config.getoption("since"):
         tests = [
             test
@@ -101,7 +101,7 @@ def _is_left_out(test: pytest.Item) -> bool:
     return not (is_last_failed and test.nodeid in config.cache.get("cache/lastfailed", {}))
 
 
-def _is_in_core(test: pytest.Item) -> bool:
+def is_in_core(test: pytest.Item) -> bool:
     markers = list(test.iter_markers("core"))
     if not markers or any(marker.args == (False,) for marker in markers):
         return False

@@ -313,7 +313,6 @@ def refresh_threads() -> list[str]:
     return [thread.name for thread in threading.enumerate() if thread.name == "kvstore members"]
 
 
-@pytest.mark.deep
 @pytest.mark.usefixtures("short_pauses")
 def test_only_open_stores_refresh_members(cluster: Cluster, connect: Callable[..., Any]) -> None:
     assert within(60, lambda: not refresh_threads())

@@ -103,7 +103,6 @@ def test_calls_are_forwarded_if_client_knows_one_node(cluster: Cluster, connect:
     assert [h.hops for h in cluster.headers("KV_PUT")] == [0]
 
 
-@pytest.mark.deep
 def test_quorum_error_names_unreachable_nodes(cluster: Cluster, connect: Connect) -> None:
     def put_error(store: Any) -> errors.NoQuorumError:
         with pytest.raises(errors.NoQuorumError) as excinfo:

@@ -16,7 +16,6 @@ from tests.support.environment.network_namespaces import command, first_line
 Connect = Callable[..., Any]
 
 
-@pytest.mark.deep
 def test_key_policy_covers_locks(tmp_path: Path, connect: Connect) -> None:
     policy = tmp_path / "policy"
     policy.write_text(
@@ -66,7 +65,6 @@ def revoke(node: Kvd, key: bytes) -> None:
     assert process.returncode == 0, process.stderr
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("kind", ["lock", "election"])
 def test_holder_is_notified_when_key_is_deleted(kvd: Kvd, connect: Connect, kind: str) -> None:
     is_notified = threading.Event()
@@ -102,7 +100,6 @@ def test_released_lock_is_not_reported_as_lost(kvd: Kvd, connect: Connect) -> No
     assert notifications == []
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("words", "code"), [(["lock"], ExitCode.FAILED), (["elect"], ExitCode.UNAVAILABLE)]
 )

@@ -68,7 +68,6 @@ WAITING_CALLS: list[Callable[[Any], None]] = [lock, campaign, observe, watch, fo
 
 @pytest.mark.timed
 @pytest.mark.parametrize("wait", WAITING_CALLS)
-@pytest.mark.deep
 def test_program_may_start_before_its_cluster(
     cluster: Cluster, connect: Any, caplog: pytest.LogCaptureFixture, wait: Callable[[Any], None]
 ) -> None:

@@ -178,7 +178,6 @@ def test_pause_after_conflict_leaves_time_for_next_attempt(
     assert pauses[0] <= 15
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("exactly_once", [True, False])
 def test_lost_reply_is_not_a_conflict(
     cluster: Cluster, connect: Connect, exactly_once: bool

@@ -107,7 +107,6 @@ next(generator)
 }
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("program", PROGRAMS.values(), ids=PROGRAMS)
 def test_program(cluster: Cluster, program: str) -> None:
     result = python(COMMON + program, cluster.servers)

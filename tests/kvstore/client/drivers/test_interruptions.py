@@ -62,7 +62,6 @@ def default_abandon_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leases, "ABANDON_WAIT", ABANDON_WAIT)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("wait", WAITING_CALLS.values(), ids=WAITING_CALLS)
 def test_close_ends_waiting_calls(
     kvd: Kvd, connect: Connect, wait: Callable[[Any], object]
@@ -262,7 +261,6 @@ async def cancel_by_task_group(hold: Hold, rounds: int) -> None:
             raise OSError
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("cancel", [cancel_directly, cancel_by_timeout, cancel_by_task_group])
 def test_cancelled_task_completes_its_release(
     kvd: Kvd, cancel: Callable[[Hold, int], Coroutine[Any, Any, None]]
@@ -308,7 +306,6 @@ async def test_release_ends_despite_repeated_cancellations(kvd: Kvd) -> None:
         assert lease_id not in [info.lease async for info in store.leases()]
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("rounds", range(ROUNDS))
 def test_lock_is_released_when_program_ends(kvd: Kvd, rounds: int) -> None:
     async def main() -> None:
@@ -401,7 +398,6 @@ async def revoke_leases(store: kvstore.AsyncStore) -> None:
             await asyncio.wait([task])
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("rounds", [0, 1, 2, 5])
 @pytest.mark.parametrize("operation", [hold_lock, lead, keep_lease, register, grant_lease])
 async def test_cancelled_task_leaves_no_lease(

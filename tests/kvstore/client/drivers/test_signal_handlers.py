@@ -24,8 +24,6 @@ CLIENT = tuple(path for path in CODE if path.endswith("kvstore"))
 FOREVER = 600.0
 """A timeout or TTL in seconds that is longer than a test may take."""
 
-pytestmark = pytest.mark.deep
-
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
@@ -63,6 +61,7 @@ def interrupt_everywhere(
                     return
 
 
+@pytest.mark.deep
 def test_nested_put_gets_its_own_result(cluster: Cluster) -> None:
     revisions = []
 
@@ -74,6 +73,7 @@ def test_nested_put_gets_its_own_result(cluster: Cluster) -> None:
     assert sorted(revisions) == list(range(revisions[0], cluster.state_machine.revision + 1))
 
 
+@pytest.mark.deep
 def test_nested_update_of_same_key_counts(cluster: Cluster) -> None:
     counts = []
 
@@ -101,6 +101,7 @@ def test_nested_put_times_out_behind_first_put(cluster: Cluster) -> None:
         assert store.get("nested") is None
 
 
+@pytest.mark.deep
 def test_nested_lock_is_acquired_or_refused(cluster: Cluster) -> None:
     outcomes = set()
 
@@ -129,6 +130,7 @@ def test_nested_lease_is_revoked(cluster: Cluster) -> None:
         assert list(store.leases()) == []
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("closes", [False, True], ids=["get", "close"])
 @pytest.mark.parametrize("is_first", [True, False], ids=["first call", "later call"])
 def test_local_cache_returns_right_values(cluster: Cluster, is_first: bool, closes: bool) -> None:
@@ -159,6 +161,7 @@ def test_local_cache_returns_right_values(cluster: Cluster, is_first: bool, clos
         )
 
 
+@pytest.mark.deep
 def test_close_lets_put_succeed_or_fail(cluster: Cluster) -> None:
     def put(store: kvstore.Store) -> None:
         revision = cluster.state_machine.revision

@@ -85,6 +85,7 @@ def tls_node(scene: Scene) -> Kvd:
 # ---------------------------------------------------------------------- TLS
 
 
+@pytest.mark.deep
 @scenario("tls", on=REAL)
 def test_tls_verifies_the_name_or_address_of_the_node(scene: Scene) -> None:
     port, tls, key = tls_node(scene).port, certificates(scene).client, f"open/{scene.key}"
@@ -142,6 +143,7 @@ def test_tls_needs_trust_on_both_sides(scene: Scene) -> None:
         scene.connect(node.server).put(f"open/{scene.key}", "v")
 
 
+@pytest.mark.deep
 @scenario("tls", on=REAL)
 def test_tls_never_falls_back_to_plain_tcp(scene: Scene) -> None:
     proxy = scene.add_proxy(plain_node(scene).server)

@@ -158,7 +158,6 @@ def test_safety_margin(scene: Scene, ttl: float) -> None:
     assert most - (clock() - start_time) - 0.001 <= remaining <= most
 
 
-@pytest.mark.deep
 @pytest.mark.timed
 @scenario("lock", on=RAFT)
 def test_waiter_and_holder_outlive_their_ttl(scene: Scene) -> None:
@@ -261,7 +260,6 @@ def test_unreachable_cluster_is_not_taken_for_a_busy_lock(scene: Scene) -> None:
         client.acquire(scene.key, wait=0)
 
 
-@pytest.mark.deep
 @pytest.mark.timed
 @scenario("lock", on=MEMORY)
 def test_waiter_keeps_its_place_through_an_outage(scene: Scene) -> None:

@@ -25,6 +25,7 @@ def data_of(scene: Scene) -> Path:
     return scene.directory / scene.kind
 
 
+@pytest.mark.deep
 @scenario(on=RAFT)
 def test_client_finds_its_node_also_after_a_restart_on_another_port(scene: Scene) -> None:
     host = enter_host(scene)
@@ -38,6 +39,7 @@ def test_client_finds_its_node_also_after_a_restart_on_another_port(scene: Scene
         assert client.get("k") == "w"
 
 
+@pytest.mark.deep
 @scenario("tls", on=RAFT)
 def test_tls_verifies_the_name_and_not_what_rpcbind_says(scene: Scene) -> None:
     (directory := scene.directory / f"{scene.kind}-certificates").mkdir()
@@ -51,7 +53,6 @@ def test_tls_verifies_the_name_and_not_what_rpcbind_says(scene: Scene) -> None:
             scene.connect(scene.name_for("127.0.0.1"), tls=authority.client).get("k")
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("rpcbind", [False, True])
 @scenario(on=MEMORY)
 def test_failed_lookup_suggests_a_port(scene: Scene, rpcbind: bool) -> None:

@@ -158,7 +158,6 @@ def test_members_are_tried_before_a_tls_error_ends_the_call(scene: Scene) -> Non
     assert time.monotonic() < deadline
 
 
-@pytest.mark.deep
 @scenario("tls", "lock", on=MEMORY)
 def test_waiter_outlasts_expired_certificates(scene: Scene) -> None:
     def count_writes() -> int:

@@ -196,6 +196,7 @@ def test_next_write_cancels_one_that_timed_out(scene: Scene) -> None:
     assert new.lowest_unanswered == new.sequence > late.sequence
 
 
+@pytest.mark.deep
 @scenario(on=REAL)
 def test_each_write_counts_once_while_leaders_are_killed(scene: Scene) -> None:
     """A node executes a put of each client, and dies before any of them has the reply."""

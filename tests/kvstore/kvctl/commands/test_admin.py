@@ -47,6 +47,7 @@ def test_member_list(cluster: Cluster) -> None:
     assert [member["node_id"] for member in output["members"]] == [1, 2, 3]
 
 
+@pytest.mark.deep
 def test_member_joins_and_leaves(cluster: Cluster, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     ctl = cluster.nodes[2].ctl
@@ -180,7 +181,6 @@ def test_hash_compares_all_members(
     assert result.stdout.decode().splitlines()[-1].startswith(verdict)
 
 
-@pytest.mark.deep
 def test_hash_is_incomplete_if_member_is_down() -> None:
     def status(_: object) -> dict[str, Any]:
         return status_fields(members_at(first, "localhost:1"))
@@ -416,7 +416,6 @@ def test_status_shows_callers_and_changed_keys(tmp_path: Path) -> None:
     assert b"cannot read the cluster key" in wrong_key.stderr
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("command", ["status", "health", "hash"])
 def test_servers_are_queried_concurrently(command: str) -> None:
     """Hold every reply until all servers have been called, so that sequential queries fail."""
@@ -447,7 +446,6 @@ def _parse_nodes(output: bytes) -> list[Any]:
     return nodes
 
 
-@pytest.mark.deep
 def test_field_names_agree_between_commands(kvd: Kvd) -> None:
     """Check that table columns match JSON fields, and that all commands name fields alike."""
 

@@ -86,7 +86,7 @@ def stop_heartbeats(shared_keys: SharedKeys) -> None:
     shared_keys.writer.published.set_lease(0)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize(
     ("options", "prepare", "reason"),
     [

@@ -52,7 +52,6 @@ def import_(node: Kvd, export: bytes, *words: str) -> subprocess.CompletedProces
     return kvctl("import", "-", *words, server=node.server, stdin=export)
 
 
-@pytest.mark.deep
 def test_only_operators_export_the_policy(guarded: Kvd) -> None:
     for words, policy in [((), True), ((AS_OPERATOR,), POLICY)]:
         result = kvctl("export", "public/", *words, server=guarded.server)
@@ -63,7 +62,6 @@ def test_only_operators_export_the_policy(guarded: Kvd) -> None:
         assert (result.returncode, result.stderr) == (0, b"")
 
 
-@pytest.mark.deep
 def test_import_needs_the_same_policy(guarded: Kvd) -> None:
     for policy, words, message in [
         (True, (AS_OPERATOR,), b"may have another one; export them again with --cluster-key-file"),
@@ -76,7 +74,6 @@ def test_import_needs_the_same_policy(guarded: Kvd) -> None:
     assert import_(guarded, make_export(policy=POLICY), AS_OPERATOR, "--dry-run").returncode == 0
 
 
-@pytest.mark.deep
 def test_each_option_skips_only_its_own_check(kvd: Kvd) -> None:
     origin = json.loads(kvd.ctl("export").splitlines()[0])
     assert origin["policy"] is False
@@ -162,7 +159,6 @@ def test_export_with_longest_policy_is_recognized() -> None:
     assert is_export(make_export(policy="#" * admin.ADMIN_POLICY_MAX)[: admin.ADMIN_POLICY_MAX])
 
 
-@pytest.mark.deep
 def test_move_into_used_cluster_gets_a_warning(guarded: Kvd) -> None:
     for key, is_whole in ("", True), ("public/", False):
         export = make_export(cluster_id="1", revision=1, key=key)

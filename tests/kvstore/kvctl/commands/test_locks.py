@@ -271,7 +271,6 @@ COMMAND_SCRIPTS = {
     [*COMMAND_SCRIPTS.values(), IGNORES_SIGNALS],
     ids=[*COMMAND_SCRIPTS, "ignored signals"],
 )
-@pytest.mark.deep
 def test_command_ends_if_kvctl_is_killed(kvd: Kvd, script: str) -> None:
     # Each case needs its own lock, since a killed kvctl's lock is held until its TTL expires.
     with running_under_lock(kvd, f"killed {hash(script)}", script) as process:
@@ -382,7 +381,6 @@ def test_background_jobs_outlive_finished_command(kvd: Kvd) -> None:
 
 
 @pytest.mark.parametrize("script", COMMAND_SCRIPTS.values(), ids=COMMAND_SCRIPTS)
-@pytest.mark.deep
 def test_lost_lock_ends_all_processes(kvd: Kvd, script: str) -> None:
     with running_under_lock(kvd, "lost", script) as process:
         revoke_lock(kvd, "lost")
@@ -466,7 +464,6 @@ def test_short_ttl_shortens_grace_period() -> None:
     assert result.returncode == 0
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("signal_number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_ends_whole_process_group(kvd: Kvd, signal_number: signal.Signals) -> None:
     program = [FORKED_PYTHON, "-c", KVCTL_WITH_GRACE_PERIOD.format(0.3)]
@@ -593,7 +590,6 @@ def test_command_reads_terminal(terminal: Terminal) -> None:
     terminal.wait_for("back again\n")
 
 
-@pytest.mark.deep
 def test_ctrl_c_ends_background_processes(kvd: Kvd, terminal: Terminal) -> None:
     # A shell makes its background processes ignore Ctrl-C.
     script = 'sh -c "echo at wo""rk; exec sleep 300" & wait'
@@ -604,7 +600,6 @@ def test_ctrl_c_ends_background_processes(kvd: Kvd, terminal: Terminal) -> None:
     assert within(TIMEOUT, lambda: list_lock_keys(kvd, "int") == [])
 
 
-@pytest.mark.deep
 def test_ctrl_z_and_fg(kvd: Kvd, terminal: Terminal) -> None:
     terminal.type(f"{KVCTL} lock --ttl=300 stop sh -c 'echo at wo''rk; read x; echo got $x'\n")
     terminal.wait_for("at work\n")
@@ -643,7 +638,6 @@ def is_suspended(pid: int) -> bool:
     ],
     ids=["lock", "watch", "supervise"],
 )
-@pytest.mark.deep
 def test_keys_reach_command_and_pager(
     kvd: Kvd, terminal: Terminal, tmp_path: Path, runner: str
 ) -> None:
@@ -767,7 +761,6 @@ def test_command_reads_terminal_in_substitution(terminal: Terminal) -> None:
     terminal.wait_for("hello world\n")
 
 
-@pytest.mark.deep
 def test_fg_after_lost_lock_ends_command(kvd: Kvd, terminal: Terminal) -> None:
     terminal.type(f"{KVCTL} lock --ttl=300 late sh -c 'echo at wo''rk; read x; echo got $x'\n")
     terminal.wait_for("at work\n")
@@ -779,7 +772,6 @@ def test_fg_after_lost_lock_ends_command(kvd: Kvd, terminal: Terminal) -> None:
     terminal.wait_for("it ended with 125\n")
 
 
-@pytest.mark.deep
 def test_terminal_shows_progress_while_waiting(terminal: Terminal, tmp_path: Path) -> None:
     release_file = tmp_path / "enough"
     terminal.type(f"{KVCTL} --server=localhost:1 --timeout=3 get k\n")

@@ -27,7 +27,6 @@ def production(kvd: Kvd) -> Iterator[kvstore.Store]:
         yield store
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     "words",
     [
@@ -54,7 +53,6 @@ def test_overridden_server_is_refused(kvd: Kvd) -> None:
     assert b"set KVCTL_SERVER for kvctl instead" in result.stderr
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     "line",
     [

@@ -210,7 +210,6 @@ def run_row(node: Kvd, row: Row, policy: str | None) -> tuple[int, list[str]]:
     return code, re.sub(NUMBER, "N", output).split()
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.line)
 def test_command_needs_only_its_documented_rights(
     nodes: list[Kvd], row: Row, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -231,7 +230,6 @@ def test_command_needs_only_its_documented_rights(
     assert run_row(with_policy, row, policy_for(row)) == expected
 
 
-@pytest.mark.deep
 def test_lease_list_uses_only_a_valid_named_key(kvd: Kvd, tmp_path: Path) -> None:
     for key in "mine", "other":
         kvd.ctl("put", "--ttl=600", key, "v")

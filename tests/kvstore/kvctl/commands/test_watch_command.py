@@ -87,6 +87,7 @@ def test_command_inherits_no_descriptor_and_no_blocked_signal(watcher: Watcher) 
         print(file=watcher.process.stdin, flush=True)
 
 
+@pytest.mark.deep
 def test_one_witness_serves_all_commands_without_growing(watcher: Watcher) -> None:
     witness = watcher.idle_witness()
     pids = watcher.process.pid, witness

@@ -144,6 +144,7 @@ def test_key_keeps_lease_of_others(callers: Callers) -> None:
     assert call(callers.tenant, "KV_GET", key=b"own/kept").item.lease == lease
 
 
+@pytest.mark.deep
 def test_listing_skips_whole_pages_of_others(callers: Callers) -> None:
     leases = list(islice(_lease_ids, kv.KV_LEASES_MAX + 1))
     grants = [{"ttl_ms": 600_000, "lease": lease} for lease in leases]

@@ -39,7 +39,7 @@ from tests.support.environment.other_users import stranger
 from tests.support.environment.ports import free_ports
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.needs("other users"), pytest.mark.deep]
+pytestmark = pytest.mark.needs("other users")
 
 PASSWORD = "a long test password"  # noqa: S105 (of a test)
 POLICY = f"""
@@ -176,6 +176,7 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+@pytest.mark.deep
 def test_slow_calls_leave_time_for_heartbeats(guarded: tuple[Kvd, int, int]) -> None:
     """An election starts after a second of silence. CPU time does not depend on the load."""
     node, _, _ = guarded
@@ -308,6 +309,7 @@ def run_commands(server: str, *options: str) -> list[int]:
     ]
 
 
+@pytest.mark.deep
 def test_port_thief_gains_only_what_tcp_clients_send(tmp_path: Path) -> None:
     with one_node_stopped(tmp_path, has_tls=False) as (stopped, running):
         with closing(PortThief(stopped.port, running.port)) as thief:
@@ -335,6 +337,7 @@ def test_proof_from_plain_port_is_useless_with_tls_and_on_sockets(tmp_path: Path
         assert "does not hold the cluster key" in node.stop()
 
 
+@pytest.mark.deep
 def test_hash_works_over_sockets(tmp_path: Path) -> None:
     with one_node_stopped(tmp_path, has_tls=False) as (stopped, _):
         stopped.start()
@@ -343,6 +346,7 @@ def test_hash_works_over_sockets(tmp_path: Path) -> None:
         assert (result.returncode, result.stdout.count(b"unix://")) == (0, 3), result
 
 
+@pytest.mark.deep
 def test_tls_stops_port_thief(tmp_path: Path) -> None:
     flags = tls_flags(authority().client)
     with one_node_stopped(tmp_path, has_tls=True) as (stopped, running):

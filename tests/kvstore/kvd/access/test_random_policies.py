@@ -15,6 +15,8 @@ from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.support.environment.ports import free_ports
 from tests.support.processes.fork_server import FORKED_PYTHON
 
+pytestmark = pytest.mark.deep
+
 SEED = 2
 """A seed that finds each mutant within two policies, so the quick run covers their rules."""
 
@@ -33,7 +35,6 @@ def test_single_node_follows_model(tmp_path: Path, policy_count: int) -> None:
         run(node, node.http_port, policy_count, seed=SEED)
 
 
-@pytest.mark.deep
 def test_follower_follows_model(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, count=2)
     http_ports = dict(zip(cluster.nodes, free_ports(2), strict=True))
@@ -44,15 +45,12 @@ def test_follower_follows_model(tmp_path: Path) -> None:
         run(cluster.nodes[follower], http_ports[follower], policy_count=5, seed=1)
 
 
-@pytest.mark.deep
 def test_node_on_etcd_follows_model(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path) as etcd, EtcdKvd(etcd) as node:
         run(node, http_port=None, policy_count=4, seed=4)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("mutant", MUTANTS)
-@pytest.mark.deep
 def test_broken_rule_is_found(tmp_path: Path, mutant: str) -> None:
     node = ApiNode(tmp_path)
     node.program = [FORKED_PYTHON, "-m", "tests.kvstore.kvd.access.mutants", mutant]

@@ -61,7 +61,7 @@ def test_scan_is_not_admitted(ways, fingerprints):
     assert size == BUCKETS * (ways * (8 + 1) + 1)  # a ghost and a score per slot, and a hand
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @given(ways=WAYS, fingerprints=st.lists(FINGERPRINTS, unique=True, min_size=MAX_SLOTS + 1))
 def test_new_ghosts_replace_old_ones(ways, fingerprints):
     """Ghosts are the fingerprints of keys that were requested, but not admitted."""
@@ -118,14 +118,14 @@ def cache(ways: int, memo: int = 0) -> Bucketed:
     return Bucketed(Admission(SLOTS, ways), SLOTS, ways, keys=2 * KEYS, memo=memo)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize(("ways", "memo"), [(8, 0), (16, 0), (16, SLOTS // 10)])
 def test_hit_ratio_is_close_to_ideal_lfu(workload, ways, memo):
     """Check the hit ratio in percent. Of the `memo` hottest keys, only one hit in 64 is visible."""
     assert workload.warm(cache(ways, memo)) > workload.ideal - 3
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("ways", [8, 16])
 def test_hit_ratio_after_scan_and_shift(workload, ways):
     bucketed_cache = cache(ways)

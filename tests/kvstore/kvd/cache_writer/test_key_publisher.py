@@ -229,7 +229,6 @@ def test_late_hit_does_not_show_a_key_before_its_last_change() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.deep
 def test_hints_never_change_a_result(seed: int) -> None:
     """Apply random batches entry by entry, with more keys than slots, while hints change."""
     group, leader = Group.settled(1, seed=seed, apply_slice_ns=0)

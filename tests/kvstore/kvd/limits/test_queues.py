@@ -69,7 +69,6 @@ def test_large_calls_wait(node: LimitedNode, connect: Connect) -> None:
     assert node.logged_limits() == ["call_bytes"]
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("value_size", [1, (1 << 20) - 1000], ids=["count", "bytes"])
 def test_changes_wait_for_room_in_the_log(value_size: int) -> None:
     max_count, max_bytes = documented("writes in the log")
@@ -100,7 +99,6 @@ def test_expired_changes_leave_the_queue() -> None:
     assert group.wait_for(patient).result.revision == 3
 
 
-@pytest.mark.deep
 def test_call_without_a_deadline_ends(node: LimitedNode, connect: Connect) -> None:
     (seconds,) = documented("a call without a deadline")
     with node.hanging_disk():

@@ -135,6 +135,7 @@ def test_cluster_runs_without_extras(directory: Path, tmp_path: Path) -> None:
     assert node.ctl("get", "key") == b"value\n"
 
 
+@pytest.mark.deep
 def test_cluster_lifecycle(directory: Path) -> None:
     start = cluster(directory, "start", "-n", "1")
     assert start.returncode == 0, start.stderr
@@ -178,7 +179,6 @@ def test_cluster_lifecycle(directory: Path) -> None:
     assert not directory.exists()
 
 
-@pytest.mark.deep
 def test_start_accepts_leader_that_was_added_by_hand(directory: Path, tmp_path: Path) -> None:
     server = exported(cluster(directory, "start", "-n", "1"))["KVCTL_SERVER"]
     added = Kvd(tmp_path / "added", "--id=2", f"--peers={server}")
@@ -227,7 +227,6 @@ def test_start_skips_removed_node(directory: Path, *, is_running: bool) -> None:
     )
 
 
-@pytest.mark.deep
 def test_start_restarts_killed_node(directory: Path) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
     pid = node_pid(directory)
@@ -241,7 +240,6 @@ def test_start_restarts_killed_node(directory: Path) -> None:
     assert states(directory)[0]["role"] == "leader"
 
 
-@pytest.mark.deep
 def test_wipe_removes_memory_of_killed_node(directory: Path) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
     (node,) = ClusterDirectory(directory).nodes()
@@ -256,7 +254,6 @@ def test_wipe_removes_memory_of_killed_node(directory: Path) -> None:
     assert not list(DIRECTORY.glob(f"*{cluster_id}*"))
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("has_own_key", [False, True])
 def test_policy_does_not_hide_nodes(directory: Path, tmp_path: Path, *, has_own_key: bool) -> None:
     key = [f"--cluster-key-file={tmp_path}/key"] if has_own_key else []
@@ -269,7 +266,6 @@ def test_policy_does_not_hide_nodes(directory: Path, tmp_path: Path, *, has_own_
     assert cluster(directory, "start", *key).returncode == 0
 
 
-@pytest.mark.deep
 def test_stop_ignores_reused_pid(directory: Path) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
     assert cluster(directory, "stop").returncode == 0
@@ -284,7 +280,6 @@ def test_stop_ignores_reused_pid(directory: Path) -> None:
             other.kill()
 
 
-@pytest.mark.deep
 def test_port_conflicts_are_reported(directory: Path, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     assert cluster(directory, "start", "-n", "1", f"--port={port}").returncode == 0
@@ -297,7 +292,6 @@ def test_port_conflicts_are_reported(directory: Path, tmp_path: Path) -> None:
     assert b"already contains a 1-node cluster" in larger.stderr
 
 
-@pytest.mark.deep
 def test_start_fails_if_port_is_taken(directory: Path, tmp_path: Path) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
     (node,) = states(directory)
@@ -381,7 +375,6 @@ def test_wait_for_other_kvctl_obeys_timeout(directory: Path) -> None:
         assert b"in use by another kvctl" in cluster(directory, "start", "--timeout=0.1").stderr
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("commands", [["stop", "wipe --yes"], ["wipe --yes"]], ids=" ".join)
 def test_nodes_of_deleted_directory_are_found(directory: Path, commands: list[str]) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
@@ -397,7 +390,6 @@ def test_nodes_of_deleted_directory_are_found(directory: Path, commands: list[st
         stop_node(node)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("line", ["stop", "wipe --yes"])
 @pytest.mark.parametrize("is_same_file_system", [True, False])
 def test_nodes_of_moved_directory_are_found(
@@ -422,7 +414,6 @@ def test_nodes_of_moved_directory_are_found(
         stop_node(node._replace(directory=new / "node-1"))
 
 
-@pytest.mark.deep
 def test_copy_of_running_cluster_is_separate(directory: Path, tmp_path: Path) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
     pid, copy = node_pid(directory), tmp_path / "copy"
@@ -452,7 +443,6 @@ def test_failed_start_leaves_no_process(directory: Path) -> None:
     assert states(directory)[0]["pid"] is None
 
 
-@pytest.mark.deep
 def test_printed_page_is_that_of_the_first_node(directory: Path) -> None:
     """Clients read hot keys from that node, whichever one leads."""
     variables = exported(cluster(directory, "start", "-n", "2")) | {"KVCTL_TIMEOUT": "60"}
@@ -461,7 +451,6 @@ def test_printed_page_is_that_of_the_first_node(directory: Path) -> None:
     assert page == Server(variables["KVCTL_SERVER"].split(",")[0]).properties()[STATUS_PAGE]
 
 
-@pytest.mark.deep
 def test_one_node_is_stopped_and_started_again(directory: Path) -> None:
     def pids() -> list[int | None]:
         return [node.pid() for node in ClusterDirectory(directory).nodes()]
@@ -517,7 +506,6 @@ def test_node_without_data_is_replaced(directory: Path, *, is_removed_by_hand: b
     assert not directory.exists()
 
 
-@pytest.mark.deep
 def test_start_completes_an_interrupted_replacement(directory: Path) -> None:
     def interrupt(message: str) -> None:
         if "replaces" in message:
@@ -620,7 +608,6 @@ def test_unusable_directory_is_named(tmp_path: Path) -> None:
     assert b"choose another directory with --dir" in result.stderr
 
 
-@pytest.mark.deep
 def test_wipe_keeps_other_files(tmp_path: Path) -> None:
     (tmp_path / "precious").write_text("mine")
     assert cluster(tmp_path, "wipe", "--yes").returncode == 0
@@ -673,7 +660,6 @@ def test_wipe_follows_data_that_was_moved(directory: Path, tmp_path: Path) -> No
     assert list((tmp_path / "disk").iterdir()) == []
 
 
-@pytest.mark.deep
 def test_stop_saves_node_whose_files_were_deleted(directory: Path) -> None:
     """Delete the pid file, too."""
     start = cluster(directory, "start", "-n", "1")
@@ -722,7 +708,6 @@ def test_restore_keeps_cluster_file(kvd: Kvd, directory: Path) -> None:
     assert (result.returncode, ClusterDirectory(directory).nodes()) == (1, nodes)
 
 
-@pytest.mark.deep
 def test_wipe_needs_confirmation(directory: Path) -> None:
     assert cluster(directory, "start", "-n", "1").returncode == 0
     result = cluster(directory, "wipe")
@@ -738,7 +723,6 @@ def test_wipe_needs_confirmation(directory: Path) -> None:
     assert not directory.exists()
 
 
-@pytest.mark.deep
 def test_concurrent_starts_create_one_cluster(directory: Path) -> None:
     results: list[Any] = []
     words = ("start", "-n", "1", f"--port={free_ports(1)[0]}")
@@ -933,7 +917,6 @@ def test_interrupted_start_stops_its_nodes(silent_cluster: Path) -> None:
     assert [node.pid() for node in ClusterDirectory(silent_cluster).nodes()] == [None] * 3
 
 
-@pytest.mark.deep
 def test_stopped_cluster_switches_to_tls(directory: Path) -> None:
     start = cluster(directory, "start", f"--port={free_ports(1)[0]}", "-n", "1")
     server = Server(exported(start)["KVCTL_SERVER"])

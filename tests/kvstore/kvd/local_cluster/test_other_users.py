@@ -79,6 +79,7 @@ def test_owner_of_mount_is_not_trusted_in_shared_directory(
     assert PROGRAM.run(["cluster", "stop", f"--dir={directory}"]) != 0
 
 
+@pytest.mark.deep
 @pytest.mark.needs("namespaces")
 def test_pid_of_another_container_gets_no_signal(tmp_path: Path) -> None:
     (node,) = ClusterDirectory(tmp_path).create([1])

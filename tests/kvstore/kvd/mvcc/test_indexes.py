@@ -53,7 +53,6 @@ def random_change(rng: random.Random) -> changes.Change:
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.deep
 def test_indexes_agree_with_scans(seed: int) -> None:
     rng = random.Random(seed)  # noqa: S311 (a run must be repeatable)
     state_machine = StateMachine()

@@ -222,9 +222,9 @@ def random_change(rng: Random, revision: int) -> Change:
     )
 
 
+@pytest.mark.core(False)
 @pytest.mark.usefixtures("little_room")
 @pytest.mark.parametrize("seed", range(5))
-@pytest.mark.deep
 def test_all_nodes_drop_the_same_results_and_apply_once(seed: int) -> None:
     """One node never collects, and the others collect, and load snapshots, at random times."""
     rng = Random(seed)  # noqa: S311 (must be repeatable)

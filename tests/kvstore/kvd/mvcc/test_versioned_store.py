@@ -65,7 +65,7 @@ def build(history: list[commands.command]) -> tuple[VersionedStore, ReferenceSto
     return store, reference
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize(("max_recent_changes", "max_bytes"), [(0, 1000), (2, 4), (1000, 1000)])
 @given(HISTORIES, st.lists(valid_commands, max_size=3), SPACES, ranges, st.data())
 def test_pages_add_up_to_the_range(
@@ -144,7 +144,7 @@ def check_pages(
     assert items == expected
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @given(HISTORIES, all_commands)
 def test_rejected_command_changes_nothing(
     history: list[commands.command], last: commands.command
@@ -571,7 +571,7 @@ class RandomChanges:
         return txn(*(self.operation(revision) for _ in range(3)))
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("seed", range(20))
 def test_garbage_collection_changes_no_result(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keyspace, "MAX_RECENT_CHANGES", 3)

@@ -10,8 +10,6 @@ from tests.kvstore.kvd.raft.explorer import Event, Scene
 from tests.kvstore.kvd.records import members
 from tests.simulation.mutants import MUTANTS
 
-pytestmark = pytest.mark.deep
-
 ADD, REMOVE = raft.CONF_CHANGE_ADD_NODE, raft.CONF_CHANGE_REMOVE_NODE
 SCENES: list[Callable[[], int]] = []
 
@@ -183,6 +181,7 @@ def learner_has_the_best_log_and_misses_its_promotion() -> int:
     return scene.explore(timeout(2), timeout(3), (3, "restart"), slow=[3], down=[1])
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("explore", SCENES)
 def test_every_order_is_safe(explore: Callable[[], int]) -> None:
     assert explore() > 100

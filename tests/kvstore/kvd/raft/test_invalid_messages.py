@@ -85,7 +85,7 @@ def status(core: Raft) -> object:
     return role_of(core), state.term, state.vote, state.members, log, core.match_indices()
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @given(st.lists(MESSAGES, max_size=12), st.sampled_from(["follower", "candidate", "leader"]))
 def test_random_messages_are_handled(messages: list[Message], role: str) -> None:
     # Invariants are not checked: well-formed but untrue messages, such as those from two leaders in

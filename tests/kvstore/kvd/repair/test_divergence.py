@@ -86,7 +86,6 @@ def test_advice_for_leased_keys_fits_repair(tmp_path: Path) -> None:
     assert "1 key with a lease; to keep them, make a new cluster with --dir" in output
 
 
-@pytest.mark.deep
 def test_lost_policy_is_recovered(tmp_path: Path, kvd: Kvd) -> None:
     policy, file = '[[allow]]\noperations = ["read"]\n', str(tmp_path / "lost.jsonl")
     _, output = export(tmp_path, [], [replace_policy(policy, 0), put(b"k", b"secret")], [])

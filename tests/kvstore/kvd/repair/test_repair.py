@@ -460,7 +460,7 @@ def test_repair_with_new_addresses(tmp_path: Path) -> None:
             new_node.kill()
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 def test_member_that_only_the_log_knows_keeps_its_id(tmp_path: Path) -> None:
     with Kvd(tmp_path / "old", "--id=4") as node:
         node.ctl("put", "k", "v")
@@ -476,7 +476,7 @@ def test_directory_without_node_data_is_rejected(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 def test_log_of_newer_release_is_rejected(tmp_path: Path) -> None:
     with Kvd(tmp_path / "old", "--id=1") as node:
         assert kvctl("put", "k", "v", server=node.server).returncode == 0

@@ -216,7 +216,6 @@ def test_status_of_snapshot_file(snapshot_file: Path) -> None:
     assert b"keys: 50\n" in result.stdout
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("position", [0, 25, 500, -1])  # the first line, the state, the checksum
 def test_flipped_bit_is_detected(snapshot_file: Path, tmp_path: Path, position: int) -> None:
     data = bytearray(snapshot_file.read_bytes())
@@ -257,7 +256,6 @@ def test_failed_save_keeps_old_file(tmp_path: Path) -> None:
     assert [(file.name, file.read_bytes()) for file in tmp_path.iterdir()] == [("saved", b"before")]
 
 
-@pytest.mark.deep
 def test_invalid_members_are_rejected(snapshot_file: Path, tmp_path: Path) -> None:
     for members in ("1", "0@h:1", "1@h:1,1@h:2", "x@h:1", ""):
         result = kvctl(
@@ -351,7 +349,6 @@ def test_snapshot_of_other_version_is_rejected(tmp_path: Path, version: str) -> 
     assert b"saved by another version; use the kvctl of that version" in result.stderr
 
 
-@pytest.mark.deep
 def test_snapshot_files_are_not_interchangeable(snapshot_file: Path, tmp_path: Path) -> None:
     """`snapshot save` writes a different format from a node's internal snapshots."""
     with Kvd(tmp_path / "new" / "node-1") as node:
@@ -451,7 +448,6 @@ def test_restored_cluster_reuses_no_revision(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.deep
 def test_future_revision_is_rejected(tmp_path: Path) -> None:
     with Kvd(tmp_path / "node") as node, kvstore.connect(node.server) as store:
         newest = store.put("k", "v").revision
@@ -505,6 +501,7 @@ def run_bash(script: str, kvd: Kvd, directory: Path) -> subprocess.CompletedProc
     )
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "save",
     # Bash does not wait for the commands in `>(...)`, so the scripts have to.
@@ -515,7 +512,6 @@ def run_bash(script: str, kvd: Kvd, directory: Path) -> subprocess.CompletedProc
         "kvctl snapshot save /dev/fd/3 3> backup > said; gzip backup",
     ],
 )
-@pytest.mark.deep
 def test_snapshot_through_pipes(kvd: Kvd, tmp_path: Path, save: str) -> None:
     result = run_bash(
         f"{save}; gunzip < backup.gz | kvctl -o json snapshot status -", kvd, tmp_path

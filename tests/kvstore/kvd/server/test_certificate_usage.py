@@ -73,7 +73,6 @@ def test_node_that_is_no_client_needs_only_server_usage() -> None:
     assert "does not allow serverAuth;" in rejection(*own_files)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("options", [(), ("--check",)])
 def test_kvd_fails_with_wrong_usage(tmp_path: Path, options: tuple[str, ...]) -> None:
     code, errors = Kvd(tmp_path / "node", *tls_flags(issue(ONLY_SERVER)), *options).run_to_exit()

@@ -118,7 +118,6 @@ def test_node_warns_of_ignored_variables() -> None:
     assert result.returncode == 0
 
 
-@pytest.mark.deep
 def test_local_cluster_ignores_variables(tmp_path: Path) -> None:
     variables = {"KVD_ENGINE": "etcd://localhost:1", "KVCTL_CLUSTER_DIR": str(tmp_path / "cluster")}
     cluster, environment = (command("kvctl"), "cluster"), ENVIRONMENT | variables

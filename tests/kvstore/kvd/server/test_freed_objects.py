@@ -47,8 +47,6 @@ from tests.support.environment.certificates import authority
 from tests.support.environment.ports import free_ports
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.deep
-
 REPETITIONS = 4
 LARGE_VALUE = bytes(300_000)
 
@@ -466,6 +464,7 @@ def test_node_with_tls_frees(tls: Cluster, use: str) -> None:
     assert_freed([tls.nodes[1]], partial(USES[use], tls.nodes[1]))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("use", API_USES | STORE_USES)
 def test_follower_and_leader_free(tls: Cluster, use: str) -> None:
     leader = tls.leader()
@@ -473,6 +472,7 @@ def test_follower_and_leader_free(tls: Cluster, use: str) -> None:
     assert_freed([follower, tls.nodes[leader]], partial(USES[use], follower))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("use", STORE_USES)
 def test_node_on_etcd_frees(etcd: EtcdKvd, use: str) -> None:
     assert_freed([etcd], partial(USES[use], etcd))
@@ -490,6 +490,7 @@ def failing_calls(node: Kvd, deadline_ms: int) -> None:
     run_in_threads(*(partial(fail, f"KV_{name}") for name in names))
 
 
+@pytest.mark.deep
 def test_node_frees_calls_to_lost_etcd(etcd: EtcdKvd) -> None:
     with connect(etcd) as store, store.watch("k") as events:
         with etcd.etcd.frozen(0):
@@ -504,6 +505,7 @@ def test_node_frees_calls_to_lost_etcd(etcd: EtcdKvd) -> None:
     live_objects(etcd)
 
 
+@pytest.mark.deep
 def test_node_frees_calls_without_quorum(tls: Cluster) -> None:
     leader = tls.leader()
     node, (first, second) = tls.nodes[leader], (tls.nodes[other] for other in tls.others(leader))
@@ -517,6 +519,7 @@ def test_node_frees_calls_without_quorum(tls: Cluster) -> None:
     assert_returns_to(baseline, node)
 
 
+@pytest.mark.deep
 def test_peer_connections_and_snapshot_transfers_are_freed(tls: Cluster) -> None:
     expected = {"PeerConnection": 4, "StateMachine": 1, "SnapshotSender": 0, "_Transfer": 0}
     follower, other = (tls.nodes[number] for number in tls.followers())

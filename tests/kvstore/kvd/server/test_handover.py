@@ -200,7 +200,6 @@ async def test_calls_in_flight_fail_only_once_the_majority_has_gone() -> None:
     assert node.replica.method_calls == [call.stop(), call.abort_changes()]
 
 
-@pytest.mark.deep
 async def test_rejected_transfers_are_retried_slowly(caplog: pytest.LogCaptureFixture) -> None:
     class LeaderWithRejectingPeer(Leader):
         async def transfer_leadership(self, to: int, deadline: float) -> None:

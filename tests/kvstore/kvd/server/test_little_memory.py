@@ -15,8 +15,6 @@ from tests.kvstore.changes import put_op
 from tests.kvstore.cluster import Cluster, Kvd, limited_memory, resident_memory, small_disk, within
 from tests.kvstore.kvd.service.calls import PROCEDURES, arguments
 
-pytestmark = pytest.mark.deep
-
 MIB = 1 << 20
 DATA = os.urandom(1_000_000)
 SIZES = (100, 1000, 10_000, 100_000, 1_000_000)
@@ -42,6 +40,7 @@ async def overwrite(servers: str, rng: random.Random) -> None:
         await asyncio.gather(*(work(stores[i % STORES]) for i in range(TASKS)))
 
 
+@pytest.mark.deep
 def test_memory_levels_off_under_overwrites(tmp_path: Path) -> None:
     cluster, rng = Cluster(tmp_path), random.Random(1)  # noqa: S311 (test data)
     nodes = cluster.nodes.values()
@@ -60,6 +59,7 @@ def test_memory_levels_off_under_overwrites(tmp_path: Path) -> None:
         cluster.nodes[1].ctl("put", "k", "v")
 
 
+@pytest.mark.deep
 async def test_many_connections_cannot_kill_a_node(tmp_path: Path) -> None:
     """Each call is small by the limits of a large node."""
     call = record(PROCEDURES["KV_PUT"], arguments("KV_PUT", put=put_op(b"k", DATA[:60_000])))
@@ -82,6 +82,7 @@ def catches_up(node: Kvd, revision: int) -> bool:
     return within(30, lambda: node.status_reply().header.revision >= revision)
 
 
+@pytest.mark.deep
 def test_leader_keeps_only_the_history_that_a_follower_has_room_for(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     small = cluster.nodes[3]
@@ -95,6 +96,7 @@ def test_leader_keeps_only_the_history_that_a_follower_has_room_for(tmp_path: Pa
         assert small.status().data_bytes < 64 * MIB
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("options", [(), ("--auto-compaction=1h",)], ids=["default", "1h"])
 def test_history_fits_on_a_small_disk(tmp_path: Path, options: tuple[str, ...]) -> None:
     with small_disk(tmp_path, size=128 * MIB) as disk:

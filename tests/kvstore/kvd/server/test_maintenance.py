@@ -25,7 +25,6 @@ from tests.kvstore.cluster import (
 from tests.kvstore.kvd.corrupting_node import CORRUPTED_KEY
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.deep
 CORRUPTING_NODE = [FORKED_PYTHON, "-m", "tests.kvstore.kvd.corrupting_node"]
 
 
@@ -41,6 +40,7 @@ def alarms(node: Kvd) -> list[tuple[str, int]]:
 # ---------------------------------------------------------------------- consistency checks
 
 
+@pytest.mark.deep
 def test_alarm_names_corrupt_node(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, audit_interval=1)  # seconds between comparisons of the nodes' data
     broken = cluster.nodes[2]
@@ -61,6 +61,7 @@ def test_alarm_names_corrupt_node(tmp_path: Path) -> None:
 # ---------------------------------------------------------------------- past revisions
 
 
+@pytest.mark.deep
 def test_automatic_compaction(tmp_path: Path) -> None:
     with Cluster(tmp_path, "--auto-compaction=20") as cluster:
         node = cluster.nodes[1]
@@ -134,6 +135,7 @@ def test_full_disk_raises_alarm(disk: Path) -> None:
         assert within(60, lambda: alarms(node) == [])
 
 
+@pytest.mark.deep
 def test_deletes_free_full_disk(disk: Path) -> None:
     with Kvd(disk / "node", segment_size=SEGMENT) as node:
         for number in range(100):
@@ -152,6 +154,7 @@ def test_deletes_free_full_disk(disk: Path) -> None:
         assert node.ctl("get", "k") == b"w\n"
 
 
+@pytest.mark.deep
 def test_fast_writes_leave_room_for_deletes(large_disk: Path) -> None:
     """Write several times the size of the reserve in the 250 ms between two free-space checks."""
     value = bytes(500_000)
@@ -202,6 +205,7 @@ def test_deletes_make_room_for_large_values(disk: Path) -> None:
         assert within(60, lambda: alarms(node) == [])
 
 
+@pytest.mark.deep
 def test_deletes_work_without_free_space(disk: Path) -> None:
     with Kvd(disk / "node", segment_size=SEGMENT) as node:
         for number in range(20):
@@ -219,6 +223,7 @@ def test_deletes_work_without_free_space(disk: Path) -> None:
         assert within(60, lambda: kvctl("put", "k", "w", server=node.server).returncode == 0)
 
 
+@pytest.mark.deep
 def test_other_nodes_show_follower_alarm(tmp_path: Path, disk: Path) -> None:
     cluster = Cluster(tmp_path, segment_size=SEGMENT)
     full = cluster.nodes[2]
@@ -240,6 +245,7 @@ def test_other_nodes_show_follower_alarm(tmp_path: Path, disk: Path) -> None:
 # ---------------------------------------------------------------------- memory
 
 
+@pytest.mark.deep
 def test_writes_are_rejected_when_memory_is_full(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, "--cache-size=0")
     nodes = cluster.nodes.values()
@@ -277,6 +283,7 @@ VALUE_SIZE = 100_000
 VALUE_COUNT = 800
 
 
+@pytest.mark.deep
 def test_deletes_free_memory(tmp_path: Path) -> None:
     """Interleave small and large values, so that trimming the top of the heap is not enough."""
     with (

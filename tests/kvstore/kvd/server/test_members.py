@@ -115,7 +115,6 @@ def test_removed_leader_transfers_leadership(tmp_path: Path, count: int, role: s
             store.put("still", "led")
 
 
-@pytest.mark.deep
 def test_second_learner_waits_for_first(tmp_path: Path) -> None:
     ports = free_ports(2)
     with Kvd(tmp_path / "node-1", "--id=1") as only, only.operator() as operator:

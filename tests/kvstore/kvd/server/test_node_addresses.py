@@ -10,8 +10,6 @@ from tests.faults.network import PORT, Network, RemoteKvd, address, thread_on
 from tests.kvstore.cluster import Cluster, Kvd, kvctl, within
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.deep
-
 
 def start_error(node: Kvd) -> tuple[int, str]:
     """Return the exit code and the single error line of a node that fails to start."""
@@ -97,6 +95,7 @@ def test_cluster_forms_with_own_address_behind_nat(network: Network, tmp_path: P
     assert result.returncode == 0, result
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("lists_itself", [False, True])
 def test_error_behind_nat_names_advertise(
     network: Network, tmp_path: Path, lists_itself: bool
@@ -165,6 +164,7 @@ def listed_addresses(node: Kvd) -> set[str]:
     return {line.split()[1] for line in result.stdout.decode().splitlines()[1:]}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "peers",
     [
@@ -196,6 +196,7 @@ def test_all_ports_change_at_once(tmp_path: Path, peers: dict[int, tuple[int, ..
         assert kvctl("put", "k", "again", server=cluster.servers).returncode == 0
 
 
+@pytest.mark.deep
 def test_restored_node_among_old_nodes_names_next_step(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first, *old_nodes = cluster.nodes.values()

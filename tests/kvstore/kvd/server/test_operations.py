@@ -110,7 +110,6 @@ def test_waiting_node_is_live_but_not_ready(tmp_path: Path) -> None:
         assert 'kvd_member_reachable{node="2"} 1.0' in fetch(http_port, "/metrics")[1]
 
 
-@pytest.mark.deep
 def test_unusable_files_are_named(tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.write_text("no key")
@@ -144,7 +143,6 @@ def test_forwarded_call_keeps_request_id(tmp_path: Path) -> None:
         assert puts[node]["latency_ms"] > 0
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("address", ["0.0.0.0", "[::]"])
 def test_exposed_node_without_policy_warns(tmp_path: Path, address: str) -> None:
     (port,) = free_ports(1)

@@ -68,7 +68,6 @@ def test_stranger_cannot_listen_beside_node(tmp_path: Path, hosts: str) -> None:
         assert node.ctl("get", "k") == b"v\n"
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("host", "other"),
     [("0.0.0.0", "::1"), ("::", "127.0.0.1"), ("localhost", "::1"), ("localhost", "127.0.0.1")],
@@ -117,7 +116,6 @@ async def test_other_addresses_of_advertised_name_are_reserved(
             assert can_listen("127.0.0.3", port, socket.SO_REUSEADDR) == is_behind_proxy
 
 
-@pytest.mark.deep
 def test_port_0_is_reserved(tmp_path: Path) -> None:
     with Kvd(tmp_path, "--listen=tcp://127.0.0.1:0") as node:
         assert not can_listen("::1", node.port)

@@ -18,6 +18,7 @@ TCP = "--listen=tcp://127.0.0.1:0"
 TLS = f"{TCP} --tls-cert=tls/node.crt --tls-key=tls/node.key --tls-ca=tls/ca.crt"
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("engine", "options", "count"),
     [

@@ -166,7 +166,6 @@ def test_node_survives_sighup(tmp_path: Path) -> None:
         assert kvctl("put", "k", "v", server=node.server).returncode == 0
 
 
-@pytest.mark.deep
 def test_member_list_waits_for_starting_node(waiting_node: Kvd, tmp_path: Path) -> None:
     result = kvctl("--timeout=5", "member", "list", server=waiting_node.server)
     assert result.returncode == ExitCode.UNAVAILABLE
@@ -186,7 +185,6 @@ def record(message: str, **fields: Any) -> logging.LogRecord:
     return log_record
 
 
-@pytest.mark.deep
 @given(st.text(), st.dictionaries(st.sampled_from(FIELDS), st.text() | st.integers()))
 def test_json_log_is_one_object_per_line(message: str, fields: dict[str, Any]) -> None:
     line = JsonLines(node_id=4).format(record(message, **fields))
@@ -289,6 +287,7 @@ sys.exit(main.main())
 """
 
 
+@pytest.mark.deep
 def test_node_exits_if_shutdown_hangs(tmp_path: Path) -> None:
     node = Kvd(tmp_path)
     node.program = [sys.executable, "-c", HANGING_NODE]
@@ -302,6 +301,7 @@ def test_node_exits_if_shutdown_hangs(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.deep
 def test_node_runs_with_closed_stdio(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     options = ["--id=1", f"--port={port}", f"--data-dir={tmp_path}", "--no-rpcbind"]

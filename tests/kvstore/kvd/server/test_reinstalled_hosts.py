@@ -12,6 +12,8 @@ from kvstore._generated import kv
 from kvstore.kvd.server.main import REFUSED
 from tests.kvstore.cluster import Cluster, Kvd, Server, kvctl, rotate_servers, within
 
+pytestmark = pytest.mark.deep
+
 CLAIM_SECONDS = 3.0
 """Seconds allowed for a new node to start and for the other cluster's members to contact it."""
 
@@ -34,7 +36,6 @@ def reinstall(cluster: Cluster, number: int, node_id: int) -> Kvd:
     return cluster.nodes[number]
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("number", "node_id"), [(1, 1), (3, 1)], ids=["same id", "id of another member"]
 )
@@ -68,7 +69,6 @@ def other_clusters(node: Server) -> set[int]:
     return {alarm.node_id for alarm in node.status().alarms if alarm.kind == kv.KV_ALARM_STRANGER}
 
 
-@pytest.mark.deep
 def test_new_cluster_serves_until_old_majority_returns(tmp_path: Path) -> None:
     with cluster_with_key(tmp_path) as cluster:
         for node in cluster.nodes.values():
@@ -86,7 +86,6 @@ def test_new_cluster_serves_until_old_majority_returns(tmp_path: Path) -> None:
             )
 
 
-@pytest.mark.deep
 def test_clients_follow_repaired_cluster(tmp_path: Path) -> None:
     with (
         cluster_with_key(tmp_path) as cluster,

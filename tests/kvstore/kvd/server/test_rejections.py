@@ -22,8 +22,6 @@ from tests.kvstore.kvd.garbage_counting_node import FULL, LARGE_BYTES, count_obj
 from tests.kvstore.kvd.service.calls import arguments, header
 from tests.support.processes.fork_server import FORKED_PYTHON
 
-pytestmark = pytest.mark.deep
-
 REPETITIONS = 8
 VALUE = bytes(50_000)
 PUT = put_op(b"k", VALUE)
@@ -130,6 +128,7 @@ def test_incomplete_call_leaves_no_large_garbage(cluster: Cluster, is_http: bool
     assert count_objects(node).garbage[LARGE_BYTES] == 0
 
 
+@pytest.mark.deep
 def test_put_without_space_leaves_no_garbage(cluster: Cluster) -> None:
     nodes = list(cluster.nodes.values())
     markers = [node.directory / FULL for node in nodes]

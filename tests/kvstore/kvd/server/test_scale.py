@@ -164,7 +164,6 @@ def test_blocking_watch_survives_compaction(kvd: Kvd) -> None:
         assert [event.item.value for event in before.poll(60)] == [b"2"]
 
 
-@pytest.mark.deep
 def test_watch_position_survives_compaction(kvd: Kvd) -> None:
     """Copy the position from each reply into the next call, as a C program does."""
     watched = single(b"calm")
@@ -184,7 +183,6 @@ def test_watch_position_survives_compaction(kvd: Kvd) -> None:
             churn(store)
 
 
-@pytest.mark.deep
 def test_watch_reports_missed_events(kvd: Kvd) -> None:
     with kvstore.connect(kvd.server) as store:
         for change in (lambda: store.put("loud", "x"), lambda: store.delete("loud")):

@@ -28,8 +28,6 @@ from tests.support.environment.kerberos_realm import ALICE, Realm
 from tests.support.environment.ports import free_ports
 from tests.support.plugins.machine import require
 
-pytestmark = pytest.mark.deep
-
 _ALL_PACKETS = socket.htons(3)
 """ETH_P_ALL, see packet(7)."""
 
@@ -62,6 +60,7 @@ def capture(*words: bytes) -> Iterator[set[bytes]]:
             thread.join()
 
 
+@pytest.mark.deep
 def test_encrypted_cluster_hides_keys_and_values(tmp_path: Path) -> None:
     key, value, plain = (secrets.token_hex(16) for _ in range(3))
     directory = f"--dir={tmp_path / 'cluster'}"
@@ -157,6 +156,7 @@ def test_client_certificate_is_required(
     assert "Traceback" not in error_output
 
 
+@pytest.mark.deep
 def test_writes_continue_during_restart(tmp_path: Path, certificates: TlsOptions) -> None:
     cluster = Cluster(tmp_path, *tls_flags(certificates))
     for node in cluster.nodes.values():
@@ -201,6 +201,7 @@ def test_certificates_are_reloaded(
         assert "does not trust this server" in node.stop()
 
 
+@pytest.mark.deep
 def test_kvctl_skips_a_node_whose_certificate_has_expired(tmp_path: Path) -> None:
     """Only the commands that report on each node fail, and they still show the good one."""
     bad = Kvd(tmp_path / "bad", *tls_flags(node_certificates()["expired"]))
@@ -270,6 +271,7 @@ def test_reported_certificate_is_in_use_on_idle_ports(
         assert "continuing with the previous certificates" in node.stop()
 
 
+@pytest.mark.deep
 def test_tls_is_enabled_without_downtime(tmp_path: Path, certificates: TlsOptions) -> None:
     cluster = Cluster(tmp_path)
     before = {node: node.options for node in cluster.nodes.values()}
@@ -340,6 +342,7 @@ def test_certificate_for_other_name_is_rejected(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.deep
 def test_failed_promotion_names_certificate(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     first = Kvd(tmp_path / "node-1", "--id=1", *tls_flags(authority().server))

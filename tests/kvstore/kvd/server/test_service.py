@@ -47,8 +47,8 @@ def test_kvd_accepts_shipped_options(tmp_path: Path) -> None:
         assert result.returncode == 0, result.stderr
 
 
-@pytest.mark.needs("other users")
 @pytest.mark.deep
+@pytest.mark.needs("other users")
 def test_service_runs_as_another_user(tmp_path: Path) -> None:
     as_service_user = as_user(UID)
     (port,) = free_ports(1)

@@ -287,6 +287,7 @@ def test_node_serves_with_full_dev_shm(tmp_path: Path) -> None:
 NO_SEMAPHORES = 'echo "250 32000 32 0" > /proc/sys/kernel/sem && exec "$@"'
 
 
+@pytest.mark.deep
 @needs_sysv_ipc
 @pytest.mark.needs("namespaces")
 def test_host_without_semaphores(
@@ -335,7 +336,6 @@ def test_cache_metrics(tmp_path: Path) -> None:
     assert set(numbers) >= {f"kvd_cache_{name}_total" for name in ("hits", "misses", "evictions")}
 
 
-@pytest.mark.deep
 def test_fallbacks_are_reported(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Kvd(tmp_path / "node", f"--http-port={port}") as node:
@@ -375,7 +375,6 @@ def remove(segment: str, part: str) -> None:
             (SHARED / f"{segment[1:]}{end}").unlink()
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("part", ["", "-side", "both"])
 def test_removed_segment_is_replaced(tmp_path: Path, part: str) -> None:
     node = Kvd(tmp_path / "node")
@@ -433,7 +432,6 @@ def test_segment_replacement_is_retried(tmp_path: Path) -> None:
     assert not cluster_files(before)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("part", ["", "-side"])
 def test_next_start_removes_partial_segment(tmp_path: Path, part: str) -> None:
     node = Kvd(tmp_path / "node")

@@ -47,6 +47,7 @@ def output(request: pytest.FixtureRequest) -> Iterator[int]:
     os.close(writer)
 
 
+@pytest.mark.deep
 def test_node(tmp_path: Path, output: int) -> None:
     (port,) = free_ports(1)
     words = (f"--port={port}", "--no-rpcbind", "--log-level=DEBUG", f"--data-dir={tmp_path}")

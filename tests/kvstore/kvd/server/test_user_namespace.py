@@ -10,7 +10,7 @@ from kvstore.kvd.access.policy import is_own_uid
 from tests.kvstore.cluster import KEY_FILE, Kvd, kvctl, run
 from tests.support.plugins.machine import NOBODY
 
-pytestmark = [pytest.mark.deep, pytest.mark.needs("namespaces")]
+pytestmark = pytest.mark.needs("namespaces")
 
 POLICY = f"""
 [[allow]]
@@ -20,6 +20,7 @@ groups = [{NOBODY}, 1000]
 """
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("user", "group"), [(NOBODY, NOBODY), (NOBODY, 1000), (1000, NOBODY)])
 def test_only_unambiguous_ids_have_rights(tmp_path: Path, user: int, group: int) -> None:
     unshare = ["unshare", f"--map-user={user}", f"--map-group={group}"]

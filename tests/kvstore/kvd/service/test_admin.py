@@ -228,7 +228,7 @@ def every_call(client: Calls) -> list[Any]:
     ]
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 async def test_calls_without_proof_are_rejected(tmp_path: Path) -> None:
     async with AdminCluster(tmp_path) as cluster:
         async with await connect_async(cluster.addresses[0]) as connection:
@@ -264,7 +264,7 @@ async def test_calls_without_proof_are_rejected(tmp_path: Path) -> None:
         assert len(nonces) == 50, "a nonce was used twice"
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("node_index", [0, 1], ids=["leader", "follower"])
 def test_members_are_added_promoted_and_removed(tmp_path: Path, node_index: int) -> None:
     with serving(tmp_path) as cluster, Admin(cluster.addresses[node_index], key=KEY) as operator:
@@ -292,7 +292,7 @@ def test_members_are_added_promoted_and_removed(tmp_path: Path, node_index: int)
             operator.remove_member(1)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 def test_waiting_promotion_leaves_time_for_its_reply(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -379,7 +379,7 @@ def test_unconfirmed_removal_says_to_keep_the_node(
         assert raised.value.may_have_executed
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize(
     "address",
     ["", "host", "host:0", ":9002", "host:70000", "::1:9002", "unix:///socket", f"{'h' * 300}:1"],

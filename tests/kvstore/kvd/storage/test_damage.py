@@ -204,7 +204,7 @@ FIRST_SIZES = [0, *range(280, 384, 4)]
 """Sizes of the first entry, so that the next batch begins at each offset around a sector's end."""
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("first_size", FIRST_SIZES)
 @pytest.mark.parametrize("last_sizes", [[0], [1], [900, 3]])
 def test_torn_newest_batch_is_dropped(first_size: int, last_sizes: list[int]) -> None:
@@ -230,7 +230,7 @@ def test_truncated_file_is_rejected(caplog: pytest.LogCaptureFixture) -> None:
     assert not caplog.messages
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("data", [NOISE, bytes(2000)])
 @pytest.mark.parametrize("first_size", FIRST_SIZES)
 def test_batch_with_missing_sectors_is_dropped(first_size: int, data: bytes) -> None:

@@ -199,8 +199,8 @@ def test_directory_stays_locked_during_relock(tmp_path: Path) -> None:
             assert lock.relock()
 
 
+@pytest.mark.core(False)
 @pytest.mark.parametrize("number", [errno.ENOTSUP, errno.ENOLCK, errno.EINVAL, errno.EACCES])
-@pytest.mark.deep
 @pytest.mark.logs_traceback("DirectoryLockedError")
 def test_lock_without_directory_locks(tmp_path: Path, number: int) -> None:
     with (
@@ -437,7 +437,7 @@ def test_interrupted_start_may_form_another_cluster() -> None:
     assert expected_log(disk) == ExpectedLog(79, 1)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("is_power_lost", [True, False])
 @pytest.mark.parametrize("initial_cluster", [FOUNDING, JOINING])
 def test_start_succeeds_after_any_crash(
@@ -473,7 +473,7 @@ def test_start_succeeds_after_any_crash(
             break
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("is_power_lost", [True, False])
 @pytest.mark.parametrize("lost_segment", [0, 1, 2])
 def test_interrupted_rewrite_is_detected(lost_segment: int, *, is_power_lost: bool) -> None:
@@ -622,7 +622,7 @@ def append_and_kill(disk: FaultyDisk, values: list[bytes]) -> list[raft.entry]:
     return log
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize(
     ("damage", "power_fails"),
     [(damage, False) for damage in (flip, cut, remove, replace_by_older, zero)]
@@ -649,7 +649,7 @@ def test_damage_loses_no_data_silently(
         assert wal.hard_state == VOTE
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("end", [FaultyDisk.kill, FaultyDisk.lose_power])
 @given(first=VALUES, second=VALUES, random=st.randoms(use_true_random=False))
 def test_torn_write_is_not_corruption(

@@ -132,11 +132,15 @@ def test_scenario_without_faults() -> None:
     check_recovery(disk, possible)
 
 
+@pytest.mark.core(False)
 @pytest.mark.parametrize("end", [FaultyDisk.kill, FaultyDisk.lose_power])
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
     ("fault", "error", "min_steps"),
-    [pytest.param("crash_in", Crash, 40, marks=pytest.mark.core(False)), ("sync_fails_in", OSError, 9)],
+    [
+        pytest.param("crash_in", Crash, 40, marks=pytest.mark.core(False)),
+        ("sync_fails_in", OSError, 9),
+    ],
     ids=["crash", "failing sync"],
 )
 def test_failure_of_any_call(
@@ -353,8 +357,8 @@ def _write_and_finish(receiver: ReceivedSnapshotFile, data: bytes) -> None:
     receiver.finish()
 
 
+@pytest.mark.core(False)
 @pytest.mark.parametrize("mask", [0x01, 0xFF])
-@pytest.mark.deep
 def test_changed_byte_is_detected(mask: int) -> None:
     for offset in range(len(THIRD_BYTES)):
         disk = FaultyDisk(1)

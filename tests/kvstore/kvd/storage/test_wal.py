@@ -307,7 +307,7 @@ def test_scenario_without_faults() -> None:
     check_recovery(disk, possible)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("end", [FaultyDisk.kill, FaultyDisk.lose_power])
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
@@ -328,8 +328,8 @@ def test_failure_of_any_call(
     assert steps > min_steps, "the scenario used the disk too rarely"
 
 
+@pytest.mark.core(False)
 @pytest.mark.parametrize("copy_on_write", [False, True])
-@pytest.mark.deep
 def test_disk_full_at_any_size(*, copy_on_write: bool) -> None:
     """Each step is atomic, and can be retried once there is space."""
     for capacity in range(0, 5 * 4096, 600):

@@ -206,7 +206,6 @@ INVALID_VALUES = st.sampled_from(
 )  # fmt: skip
 
 
-@pytest.mark.deep
 @given(value=INVALID_VALUES, second=INVALID_VALUES)
 def test_any_value_encodes_or_raises_xdr_error(
     modules: list[ModuleType], value: Any, second: Any

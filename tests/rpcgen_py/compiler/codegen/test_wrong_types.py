@@ -195,6 +195,7 @@ def test_element_has_one_verdict(compile_text: CompileText, element: str) -> Non
     check_type(compile_text(type_.source()), type_)
 
 
+@pytest.mark.deep
 @covers_mapping_rows("arrays", "optionals")
 @settings(deadline=None)
 @example(RandomType("string {}<>", WRAPPERS[:1]))

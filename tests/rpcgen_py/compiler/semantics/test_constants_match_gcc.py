@@ -250,6 +250,7 @@ def test_conditions_are_computed_as_by_gcc(tmp_path: Path) -> None:
     assert_gcc_agrees(tmp_path, values)
 
 
+@pytest.mark.deep
 def test_macros_of_gcc_are_never_taken_for_undefined(tmp_path: Path) -> None:
     output = subprocess.check_output(["gcc", "-dM", "-E", "-"], input="", text=True)
     macros = re.findall(r"(?m)^#define (\w+)", output)

@@ -49,7 +49,6 @@ int main(void) {
 """
 
 
-@pytest.mark.deep
 @pytest.mark.skipif(
     not (shutil.which("gcc") and shutil.which("rpcgen") and TIRPC.exists()),
     reason="needs gcc, rpcgen and libtirpc-dev",

@@ -34,6 +34,7 @@ DEFINITIONS = (
 )
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(5))
 def test_plain_tokens_match_preprocessor(seed: int) -> None:
     choose = random.Random(seed)  # noqa: S311 (must be repeatable)
@@ -64,6 +65,7 @@ def random_file(choose: random.Random) -> str:
     return "\n".join(blocks)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(5))
 def test_shared_views_match_separate_runs(seed: int, tmp_path: Path) -> None:
     choose = random.Random(seed)  # noqa: S311 (must be repeatable)

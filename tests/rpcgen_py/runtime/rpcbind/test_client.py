@@ -78,7 +78,6 @@ def test_universal_address_of_host_and_port(host: str, port: int, text: str) -> 
     assert parse_universal(text) == (host, port)
 
 
-@pytest.mark.deep
 @given(st.text())
 def test_random_text_is_parsed_or_rejected(text: str) -> None:
     try:

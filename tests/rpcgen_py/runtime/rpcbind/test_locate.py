@@ -275,7 +275,6 @@ def test_loopback_of_other_host_is_rejected(bare_host: Path) -> None:
         find_reachable_address(registered_address, UNREACHABLE, SERVICE, timeout=1)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
 def test_server_behind_nat_is_found(transport: str) -> None:
     """Use the real rpcbind to find and call a server behind a port-forwarding router."""

@@ -217,6 +217,7 @@ def test_shared_directory_is_rejected(alice: User, mode: int) -> None:
     check_rejection(alice)
 
 
+@pytest.mark.deep
 def test_directory_of_other_user_is_rejected(alice: User) -> None:
     alice.outside_path(alice.socket).parent.mkdir(mode=0o700)
     check_rejection(alice)

@@ -94,7 +94,6 @@ def call_c_client(
     )
 
 
-@pytest.mark.deep
 def test_c_clients_find_server(host: Host, c_builder: CBuilder) -> None:
     server = host.private_host.start(command("calc-server"))
     assert first_line(server.stdout).startswith("Registered")
@@ -109,7 +108,6 @@ def test_c_clients_find_server(host: Host, c_builder: CBuilder) -> None:
         )
 
 
-@pytest.mark.deep
 def test_c_server_is_found(host: Host, c_builder: CBuilder) -> None:
     server = host.private_host.start(c_builder.stock_server("calc"))
     host.private_host.wait_for_service(CALC, 1)

@@ -84,9 +84,9 @@ def needs(name: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(find_spec(name) is None, reason=f"needs {name}")
 
 
+@pytest.mark.deep
 @needs("gevent")
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
-@pytest.mark.deep
 def test_server_and_clients_under_gevent(transport: str) -> None:
     """Run a server under gevent. Idle clients must not occupy workers, and timeouts must work."""
     assert run(UNDER_GEVENT, f"{transport}://127.0.0.1:0") == "done\n"
@@ -110,6 +110,7 @@ def test_thread_ends_if_gevent_patches_after_the_import() -> None:
     assert run(PATCHED_AFTER_IMPORT) == "False\n"
 
 
+@pytest.mark.deep
 @needs("eventlet")
 def test_eventlet_is_rejected() -> None:
     assert run(UNDER_EVENTLET).count("does not work after eventlet.monkey_patch(): use gevent") == 2
@@ -289,7 +290,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("transport", WITH_TLS)
 @pytest.mark.parametrize(
     "code", [FORK_WITH_BLOCKING_CLIENT, FORK_WITH_ASYNCIO_CLIENT], ids=["blocking", "asyncio"]

@@ -109,7 +109,6 @@ class SlowNetwork:
 
 @pytest.mark.parametrize("host", ["127.0.0.1", SECURE_HOST], ids=["tcp", "tls"])
 @pytest.mark.parametrize("option", ["keepalive", "stall_timeout"])
-@pytest.mark.deep
 def test_large_call_arrives_despite_short_timeout(
     connect: Connecting, host: str, option: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -75,8 +75,8 @@ def call_core(case: Case, pieces: list[bytes]) -> int:
     return pending.get_result()
 
 
+@pytest.mark.core(False)
 @every_case
-@pytest.mark.deep
 def test_core_with_data_split_at_every_byte(case: Case) -> None:
     for trailing_data in TRAILING_DATA:
         data = case.stream + trailing_data
@@ -112,7 +112,7 @@ class Script:
                     time.sleep(0.0005)  # so that the client receives the pieces one by one
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @every_case
 def test_streams_in_pieces(connect: Connecting, case: Case) -> None:
     """Send each case whole, split, and followed by other data. The next call must work, too."""

@@ -104,7 +104,6 @@ class CoreStream:
             return call.fail(error)
 
 
-@pytest.mark.deep
 @every_case
 def test_core_with_data_split_at_every_byte(case: Case) -> None:
     data = case.stream + NEXT_CALL
@@ -116,7 +115,6 @@ def test_core_with_data_split_at_every_byte(case: Case) -> None:
         )
 
 
-@pytest.mark.deep
 @every_case
 def test_core_with_single_bytes(case: Case) -> None:
     stream = CoreStream(strict=case.strict)
@@ -200,7 +198,6 @@ def test_streams_with_whole_data(servers: Servers, transport: str, case: Case) -
             assert is_closed(sock)
 
 
-@pytest.mark.deep
 @every_case
 def test_streams_split_at_every_byte(servers: Servers, case: Case) -> None:
     """Test all splits at once: send all first parts, wait a moment, and then send the rest."""

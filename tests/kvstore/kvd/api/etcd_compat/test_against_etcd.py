@@ -61,7 +61,6 @@ def test_answers_are_those_of_etcd() -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("mutant", COMPLAINTS)
-@pytest.mark.deep
 def test_mutant_is_detected(mutant: str) -> None:
     exit_code, output = compare_with_etcd("--requests=2500", "--seed=3", f"--mutant={mutant}")
     assert exit_code == 1, output

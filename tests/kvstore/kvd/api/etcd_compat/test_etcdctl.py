@@ -12,10 +12,7 @@ from tests.kvstore.kvd.api.etcd_compat.json_calls import policy
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster, ApiNode, encode, post
 from tests.support.environment.certificates import authority
 
-pytestmark = [
-    pytest.mark.deep,
-    pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl"),
-]
+pytestmark = pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
 
 
 def test_keys(cluster: ApiCluster) -> None:
@@ -91,6 +88,7 @@ def test_members(cluster: ApiCluster) -> None:
     cluster.ctl("endpoint", "health")
 
 
+@pytest.mark.deep
 def test_watch_misses_nothing_while_nodes_fail(cluster: ApiCluster) -> None:
     with started("etcdctl", "watch", "w", "--rev=1", env=cluster.environment) as watch:
         for number, node in enumerate(cluster.nodes.values()):

@@ -13,7 +13,7 @@ LIBRARIES = Path("/usr/share/gocode")
 """The directory where Debian installs Go library sources."""
 
 pytestmark = [
-    pytest.mark.deep,
+    pytest.mark.deep("needs Go"),
     pytest.mark.skipif(
         not shutil.which("go") or not (LIBRARIES / "src/go.etcd.io/etcd/clientv3").exists(),
         reason="needs Go and etcd's client for it (Debian: golang-go and golang-etcd-server-dev)",

@@ -177,7 +177,7 @@ def test_origin_token_and_path_are_checked(node: ApiNode) -> None:
     assert node.post("kv/nothing", put) == Response(404, "Not Found\n")
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 def test_etcd_engine_serves_no_api(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with EtcdCluster(tmp_path) as etcd, EtcdKvd(etcd, f"--http-port={port}"):

@@ -11,7 +11,7 @@ from tests.kvstore.kvd.api.etcd_compat.control_plane import PROGRAMS, ControlPla
 from tests.kvstore.kvd.api.etcd_compat.nodes import ApiCluster
 
 pytestmark = [
-    pytest.mark.deep,
+    pytest.mark.deep("needs Kubernetes"),
     pytest.mark.skipif(
         not all(PROGRAMS.values()),
         reason="needs Kubernetes: run .ci/install_kubernetes build/kubernetes",

@@ -21,7 +21,7 @@ from tests.support.environment.ports import free_ports
 POSTGRESQL = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
 
 pytestmark = [
-    pytest.mark.deep,
+    pytest.mark.deep("needs PostgreSQL"),
     pytest.mark.skipif(not POSTGRESQL, reason="needs PostgreSQL (Debian: postgresql)"),
     pytest.mark.skipif(not find_spec("patroni"), reason="needs patroni[etcd3] and psycopg"),
     pytest.mark.skipif(not shutil.which("unshare"), reason="needs unshare (util-linux)"),

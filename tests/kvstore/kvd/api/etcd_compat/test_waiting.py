@@ -300,7 +300,6 @@ async def test_calls_wait_through_loss_of_quorum(cluster: ApiCluster) -> None:
             assert (await receive(client, patient, pb.LeaseKeepAliveResponse)).TTL == 600
 
 
-@pytest.mark.deep
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
 def test_lock_service_and_etcdctl_exclude_each_other(cluster: ApiCluster) -> None:
     port = http_port(cluster, 1)

@@ -23,8 +23,6 @@ from tests.kvstore.kvd.engine.etcd.cluster import PAGE, EtcdCluster, EtcdKvd, pr
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.deep
-
 
 async def until(condition: Callable[[], bool]) -> None:
     assert await asyncio.to_thread(within, 30, condition)
@@ -51,6 +49,7 @@ def node(etcd: EtcdCluster) -> Iterator[EtcdKvd]:
         yield node
 
 
+@pytest.mark.deep
 def test_ordinary_commands_work(etcd: EtcdCluster, node: EtcdKvd) -> None:
     for command in ("put k v", "get k", "lock job true", "lease list", "health"):
         node.ctl(*command.split())
@@ -101,6 +100,7 @@ async def test_member_without_leader_still_answers(etcd: EtcdCluster) -> None:
     await asyncio.to_thread(etcd.wait_until_healthy)  # other tests share the cluster
 
 
+@pytest.mark.deep
 async def test_warning_comes_before_alarm(
     executable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -62,7 +62,6 @@ def test_answers_are_the_same(seed: int) -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.deep
 def test_mutant_is_detected() -> None:
     complaint = r"differs in \['ok\.[\w.]*count'\]"
     with new_engines(1, has_bug=True) as engines, pytest.raises(DifferenceError, match=complaint):

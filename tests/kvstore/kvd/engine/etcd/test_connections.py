@@ -83,7 +83,6 @@ def test_certificate_of_version_1_gets_advice(tmp_path: Path) -> None:
         Connector(tls, 1).new_transport(HTTPVersion.HTTP2)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("script", "advice"),
     [
@@ -101,7 +100,6 @@ async def test_unusable_certificate_of_etcd_gets_advice(
     assert await fails_with(EtcdClient(etcd.options), advice)
 
 
-@pytest.mark.deep
 async def test_certificates_are_checked(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
     etcd = await asyncio.to_thread(partial(etcd_cluster, authority=authority()))
     own = authority().client
@@ -110,7 +108,6 @@ async def test_certificates_are_checked(etcd_cluster: StartEtcd, tmp_path: Path)
         assert await fails_with(EtcdClient(replace(etcd.options, tls=tls)), reason)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("fault", ["expired", "rejects the client"])
 def test_member_with_which_tls_fails_is_skipped(
     etcd_cluster: StartEtcd, tmp_path_factory: pytest.TempPathFactory, fault: str
@@ -131,7 +128,6 @@ def test_member_with_which_tls_fails_is_skipped(
     assert good.ctl("get", "--keys-only", "/kv/k").split() == ["/kv/k"]
 
 
-@pytest.mark.deep
 async def test_old_pair_serves_until_new_one_is_whole(
     etcd_cluster: StartEtcd, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

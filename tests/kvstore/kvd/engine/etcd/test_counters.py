@@ -2,15 +2,11 @@
 
 import asyncio
 
-import pytest
-
 from kvstore.kvd.config import EngineConfig
 from kvstore.kvd.engine.etcd.client import EtcdClient
 from kvstore.kvd.engine.etcd.engine import EtcdEngine
 from tests.kvstore.changes import as_command, increment
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
-
-pytestmark = pytest.mark.deep
 
 
 class DistantClient(EtcdClient):

@@ -57,7 +57,7 @@ async def renew(client: EtcdClient, lease: int) -> CommandResult:
     return (await new_engine(client).propose(as_command(keepalive(lease)), soon())).result
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 async def test_renewal_passes_frozen_follower(etcd_cluster: StartEtcd) -> None:
     etcd = await asyncio.to_thread(partial(etcd_cluster, members=3))
     follower, _ = await asyncio.to_thread(etcd.followers)
@@ -68,7 +68,7 @@ async def test_renewal_passes_frozen_follower(etcd_cluster: StartEtcd) -> None:
         assert await renew(client, 7) == LeaseKept(600_000)
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 async def test_reads_at_lagging_member_are_current(etcd_cluster: StartEtcd) -> None:
     """On its own, a member answers a bare comparison and a list of leases before it catches up."""
     etcd = await asyncio.to_thread(partial(etcd_cluster, members=3))

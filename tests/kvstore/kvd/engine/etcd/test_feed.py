@@ -19,8 +19,6 @@ from tests.kvstore.kvd.api.etcd_compat.against_etcd.stores import NO_ETCD, find_
 from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster, EtcdKvd
 from tests.kvstore.kvd.engine.etcd.fake_client import soon
 
-pytestmark = pytest.mark.deep
-
 TIMEOUT = 60.0
 QUICK_START = "--heartbeat-interval=10", "--election-timeout=100"
 
@@ -128,6 +126,7 @@ def test_calls_that_accept_an_age_do_not_reach_etcd(etcd: EtcdCluster, node: Etc
                 assert newer.mod_revision == revision
 
 
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_policy_holds_for_hot_keys(etcd: EtcdCluster) -> None:
     prefix, group = "--prefix=/policy/", f"--cache-group={grp.getgrgid(os.getegid()).gr_name}"
@@ -151,6 +150,7 @@ def test_policy_holds_for_hot_keys(etcd: EtcdCluster) -> None:
         assert all(is_denied() for _ in range(20))
 
 
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_restored_etcd_is_noticed(tmp_path: Path) -> None:
     with (
@@ -200,6 +200,7 @@ def test_too_large_value_of_hot_key_hides_no_event(tmp_path: Path) -> None:
         assert within(TIMEOUT, lambda: is_hit(store, "other", b"1"))
 
 
+@pytest.mark.deep
 def test_large_responses_hide_no_event(etcd: EtcdCluster, node: EtcdKvd) -> None:
     """Both the history of the puts, and the delete, are too large for one response of etcd."""
     keys = [b"large/%d" % number for number in range(10)]

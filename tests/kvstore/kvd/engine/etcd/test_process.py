@@ -406,7 +406,6 @@ def test_login_file(etcd_cluster: StartEtcd, tmp_path: Path) -> None:
             assert (code, "authentication failed" in message) == (1, True)
 
 
-@pytest.mark.deep
 def test_full_etcd_has_alarm(etcd_cluster: StartEtcd) -> None:
     etcd = etcd_cluster("--quota-backend-bytes=65536")
     etcd.ctl("put", "/kv/k", "v")

@@ -222,7 +222,6 @@ async def test_oldest_sessions_are_forgotten(
     assert await from_future.send(put(b"k"), 1) == kv.KV_SESSION_UNKNOWN
 
 
-@pytest.mark.deep
 def test_full_etcd_tells_what_it_has_stored_and_deletes(etcd_cluster: StartEtcd) -> None:
     etcd, keys = etcd_cluster(f"--quota-backend-bytes={1 << 20}"), []
 

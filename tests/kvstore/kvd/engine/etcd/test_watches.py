@@ -336,7 +336,7 @@ async def read_keys(watches: EtcdWatches, revision: int, count: int, **fields: A
     return keys
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("batches", [1, 10])
 async def test_only_deletes_that_fit_are_delivered(
     etcd: EtcdCluster, batches: int, monkeypatch: pytest.MonkeyPatch

@@ -67,7 +67,6 @@ def test_calls(connect: Connecting, transport: str, size: int, tmp_path: Path) -
             assert invoke(client, ECHO, data) == data
 
 
-@pytest.mark.deep
 def test_large_calls_and_replies_cause_no_deadlock(connect: Connecting) -> None:
     """Send many large calls at once. Both sides must read while they are still sending."""
     with serving() as (_, _, address), connect(address) as client:
@@ -270,7 +269,6 @@ def test_broken_connection_is_replaced(connect: Connecting) -> None:
         assert invoke(client, ECHO, bytes(MIB)) == bytes(MIB)  # sent in one write
 
 
-@pytest.mark.deep
 def test_partly_read_call_is_not_executed(connect: Connecting) -> None:
     def read_a_part(sock: socket.socket) -> None:
         sock.recv(65536)
@@ -382,7 +380,6 @@ def new_handler(module: Any, kind: str) -> Any:
 
 
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
-@pytest.mark.deep
 def test_max_length_allows_larger_messages(large: Any, kind: str) -> None:
     data = bytes(LARGE_LENGTH)
 

@@ -283,7 +283,6 @@ ACTIONS: dict[str, Callable[[Connection, bytes], object]] = {
         *((kind, TimeoutError) for kind in [*WITH_TLS, "signed"]),
     ],
 )
-@pytest.mark.deep
 def test_client_survives_exception_at_any_step(
     kind: str, action: str, error: type[BaseException], tmp_path: Path
 ) -> None:
@@ -322,7 +321,6 @@ def test_client_survives_real_signals(kind: str, tmp_path: Path) -> None:
         in_thread(client.close).result(STEP_TIMEOUT)
 
 
-@pytest.mark.deep
 def test_client_survives_exception_while_it_retires_a_link() -> None:
     def time_out() -> None:
         with pytest.raises(ReplyTimeout):

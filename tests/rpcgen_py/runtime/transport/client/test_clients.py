@@ -74,7 +74,6 @@ def test_calls_run_concurrently(connect: Connecting, listen_address: str) -> Non
             assert calls[n].result() == b"%d" % n
 
 
-@pytest.mark.deep
 def test_threads_share_connection(connect: Connecting, listen_address: str) -> None:
     with serving(listen_address) as (_, _, address), connect(address) as client:
 

@@ -115,7 +115,6 @@ with asyncio.Runner() as runner:
 """
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("how", ["on_connect", "once"])
 def test_child_of_subscriber_is_warned(how: str) -> None:
     address, pipe = f"tcp://127.0.0.1:{free_ports(1)[0]}", subprocess.PIPE

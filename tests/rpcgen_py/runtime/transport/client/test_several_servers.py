@@ -228,7 +228,6 @@ def test_error_names_server_that_hangs_until_timeout(connect: Connecting, closed
         pass
 
 
-@pytest.mark.deep
 def test_slow_server_gets_another_turn(connect: Connecting, closed: str) -> None:
     probes = []
 
@@ -607,7 +606,6 @@ def test_forked_child_fails_over_alone() -> None:
     assert ({b"child", b"parent"} - {*first.seen}, second.seen) == (set(), [b"moved"])
 
 
-@pytest.mark.deep
 @pytest.mark.usefixtures("realm")
 def test_kerberos_logs_in_at_next_server(connect: Connecting) -> None:
     with (

@@ -154,7 +154,6 @@ def test_user_socket_without_address_is_not_replaced(connect: Connecting) -> Non
             assert invoke(client, ECHO, b"x") == b"x"
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("delay", [0.3, 0.01], ids=["late", "at once"])
 async def test_dead_connection_is_abandoned_after_cancel(loop: str, delay: float) -> None:
@@ -260,7 +259,6 @@ def reply_late(sock: socket.socket) -> int:
     return keepalive_calls
 
 
-@pytest.mark.deep
 def test_slow_server_gets_few_keepalive_calls(connect: Connecting) -> None:
     counts: list[int] = []
     with (
@@ -271,7 +269,6 @@ def test_slow_server_gets_few_keepalive_calls(connect: Connecting) -> None:
     assert 1 <= counts[0] <= 5
 
 
-@pytest.mark.deep
 def test_busy_client_does_not_abandon_server() -> None:
     async def compute() -> None:
         while True:

@@ -53,6 +53,7 @@ def add_address(link: int, number: int) -> str:
     """
 
 
+@pytest.mark.deep
 def test_first_large_call_and_reply_arrive() -> None:
     with ExitStack() as stack:
         hosts = [stack.enter_context(PrivateHost(rpcbind=False)) for _ in range(4)]

@@ -112,7 +112,6 @@ def test_optional_tls_waits_for_first_call(
     assert min(timeouts) > HOUR
 
 
-@pytest.mark.deep
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 def test_connection_of_vanished_host_is_closed(
     serving: Serving, monkeypatch: pytest.MonkeyPatch

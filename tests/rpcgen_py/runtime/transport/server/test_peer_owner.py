@@ -145,7 +145,6 @@ with hosting(Calculator1(), kind=sys.argv[1], evict_after=0.1, policy=policy) as
 """
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
 def test_owner_is_known_when_idle_connections_take_all_descriptors(kind: str) -> None:
     command = [sys.executable, "-c", _SERVE_WITH_FEW_DESCRIPTORS, kind]

@@ -168,7 +168,6 @@ def without_privilege() -> Iterator[None]:
         os.seteuid(0)
 
 
-@pytest.mark.deep
 @needs_root
 @over_tcp_and_udp
 @pytest.mark.parametrize(

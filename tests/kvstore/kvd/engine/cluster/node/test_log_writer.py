@@ -193,7 +193,6 @@ async def test_very_slow_writes_block_event_loop_only_once(
     assert thread_names.count("MainThread") == 1
 
 
-@pytest.mark.deep
 async def test_write_in_event_loop_waits_for_space(tmp_path: Path) -> None:
     async with open_log(tmp_path, quick_sync=60.0) as log:
         await wait_until(lambda: not log.wal.wants_segment)
@@ -350,7 +349,6 @@ def test_slow_disk_is_detected_on_busy_host(monkeypatch: pytest.MonkeyPatch) -> 
     assert count_quick_writes(latency, 100) < 100
 
 
-@pytest.mark.deep
 @pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="threads cannot be put on a core")
 def test_cpu_wait_is_measured() -> None:
     waits: list[float] = []

@@ -108,7 +108,7 @@ def test_snapshot_with_unknown_content_prevents_start(tmp_path: Path) -> None:
         recover(config(tmp_path))
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 async def test_log_with_second_voter_needs_quorum(tmp_path: Path) -> None:
     """The entry that adds the other voter may be committed, so the node needs that voter."""
     info = raft.member_info(2, "other:9002", bytes(raft.DIRECTORY_ID_SIZE))

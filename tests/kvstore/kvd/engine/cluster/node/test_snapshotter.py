@@ -96,7 +96,6 @@ def deliver(world: NodePair, leader: SimulatedNode, follower: SimulatedNode) -> 
     assert leader.failures == follower.failures == []
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("loss", [0.0, 0.02, 0.2])
 @pytest.mark.parametrize("seed", range(15))
 def test_follower_gets_snapshot_despite_losses(seed: int, loss: float) -> None:
@@ -268,7 +267,6 @@ def test_entries_after_sent_snapshot_are_kept(seed: int) -> None:
 
 @pytest.mark.parametrize("is_power_lost", [False, True])
 @pytest.mark.parametrize("seed", range(12))
-@pytest.mark.deep
 def test_follower_crashes_during_transfer(seed: int, *, is_power_lost: bool) -> None:
     world, leader, follower = create_world(seed, entry_count=100)
     point = send(leader)

@@ -394,6 +394,7 @@ def events(kinds: list[str]) -> st.SearchStrategy[list[tuple[str, int, int]]]:
     return st.lists(st.tuples(kind, index, index), max_size=40)
 
 
+@pytest.mark.deep
 @settings(max_examples=200)
 @given(events(["lose", "restart", "wipe"]))
 def test_lost_directory_never_forms_second_cluster(steps: list[tuple[str, int, int]]) -> None:

@@ -47,7 +47,6 @@ async def copy_of(node: PeerNode, *others: PeerNode) -> AsyncIterator[PeerNode]:
         await copy.close()
 
 
-@pytest.mark.deep
 async def test_copy_is_rejected_and_reported(three_members: ThreeMembers) -> None:
     first, second, third = three_members
     # One member has no connection to the copy, but learns of it from another member.
@@ -69,7 +68,6 @@ async def test_copy_is_rejected_and_reported(three_members: ThreeMembers) -> Non
         await wait_until(lambda member=member: not member.connections.duplicate_members())
 
 
-@pytest.mark.deep
 async def test_copy_replaces_stopped_node(three_members: ThreeMembers) -> None:
     first, second, third = three_members
     async with copy_of(third, first, second) as copy:
@@ -108,7 +106,6 @@ async def test_copy_is_accepted_after_node_stops(
     assert "already runs" not in caplog.text
 
 
-@pytest.mark.deep
 async def test_restarted_node_displaces_copy(three_members: ThreeMembers) -> None:
     first, second, third = three_members
     await third.close()

@@ -80,6 +80,7 @@ def do_handshake(
     return responder, [reply.hmac, proof.hmac, result.hmac]
 
 
+@pytest.mark.deep
 @settings(max_examples=25)
 @given(KEYS, HELLOS, HELLOS, HELLOS, HELLOS, HELLOS)
 def test_replayed_hmacs_are_rejected(
@@ -160,7 +161,6 @@ def test_wrong_proof_ends_handshake(
     assert responder.verify_proof(proof) is None or called_hello.nonce == bytes(31) + b"\1"
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     "field",
     ["cluster_id", "node", "directory_id", "incarnation", "address", "feature_high", "nonce"],

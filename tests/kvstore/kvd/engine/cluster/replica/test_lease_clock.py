@@ -53,7 +53,7 @@ def test_thousands_of_leases_expire_within_a_second() -> None:
     assert group.now - first_expiry < SECOND
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @pytest.mark.parametrize("seed", range(8))
 def test_lease_never_expires_early(seed: int) -> None:
     group, leader = Group.settled(3, seed=seed)

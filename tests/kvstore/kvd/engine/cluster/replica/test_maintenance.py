@@ -130,7 +130,6 @@ def levels(group: Group) -> list[int]:
     return [state_machine(member).feature_level for member in group.nodes.values()]
 
 
-@pytest.mark.deep
 def test_feature_level_rises_once_all_members_support_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(StateMachine, "feature_level_max", 2)
     group = MaintainedGroup()

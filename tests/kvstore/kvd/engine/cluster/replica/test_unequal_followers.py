@@ -40,6 +40,7 @@ def postpone_like_kvd(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Member, "call_after_batch_delay", postpone)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize(
     ("cause", "write_share"),

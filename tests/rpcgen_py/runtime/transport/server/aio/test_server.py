@@ -152,7 +152,7 @@ HANDLERS: dict[str, tuple[Callable[[bytes], Any], bytes | type[RpcError]]] = {
 }
 
 
-@pytest.mark.deep
+@pytest.mark.core(False)
 @on_loops
 @pytest.mark.parametrize("name", HANDLERS)
 @pytest.mark.logs_traceback("LookupError", "CancelledError", "invalid literal", "'int' has no len")
@@ -324,6 +324,7 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize(
     ("place", "signal_name"),
@@ -337,7 +338,6 @@ except KeyboardInterrupt:
         ("after", "SIGTERM"),
     ],
 )
-@pytest.mark.deep
 def test_signal_during_call_ends_program(loop: str, place: str, signal_name: str) -> None:
     command = [sys.executable, "-c", SIGNAL_DURING_CALL, loop, place, signal_name]
     assert subprocess.run(command, timeout=60, check=False).returncode == 7
