@@ -29,7 +29,6 @@ from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 from tests.support.environment.ports import free_ports
 
-pytestmark = pytest.mark.deep
 
 CALCULATOR = (PROJECT / "calc/README.md").read_text().partition("```sh")[0]
 """The examples before the recipe for a copy, which tests/calc/test_copy.py runs."""
@@ -66,6 +65,7 @@ def test_examples_need_only_python(user: dict[str, str], text: str) -> None:
         follow_readme(terminal, text)
 
 
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_all_examples_with_rpcbind(user: dict[str, str]) -> None:
     home = Path(user["HOME"])
@@ -82,6 +82,7 @@ def test_all_examples_with_rpcbind(user: dict[str, str]) -> None:
         assert host.run("rpcinfo", "-p").stdout == entries
 
 
+@pytest.mark.deep
 def test_scaling_out(user: dict[str, str], tmp_path: Path) -> None:
     with EtcdCluster(tmp_path) as etcd, Terminal(["bash"], user) as terminal:
         text = on_free_ports(section(README, "## Keep the data in etcd"), 9001)
@@ -132,6 +133,7 @@ def assert_is_empty(host: PrivateHost) -> None:
     assert "0x" not in host.run("ipcs").stdout
 
 
+@pytest.mark.deep
 def test_demo_without_tools_says_what_to_install(user: dict[str, str]) -> None:
     settings = {
         "CDPATH": "/",
@@ -155,6 +157,7 @@ def test_demo_without_tools_says_what_to_install(user: dict[str, str]) -> None:
     assert re.fullmatch(r"# Skipped\. .* install gcc, .* rpcbind\.\n", c)
 
 
+@pytest.mark.deep
 @pytest.mark.needs("hot keys")
 def test_demo_shows_everything_and_cleans_up(host: PrivateHost, user: dict[str, str]) -> None:
     require_tools()
@@ -166,6 +169,7 @@ def test_demo_shows_everything_and_cleans_up(host: PrivateHost, user: dict[str, 
     assert_is_empty(host)
 
 
+@pytest.mark.deep
 def test_demo_replaces_no_registration(host: PrivateHost, user: dict[str, str]) -> None:
     """Servers would replace both: a dead calculator's entries, and those of a local cluster."""
     server = host.start(command("calc-server"))
@@ -181,6 +185,7 @@ def test_demo_replaces_no_registration(host: PrivateHost, user: dict[str, str]) 
     assert not list(Path(user["HOME"]).rglob("no-rpcbind"))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])
 def test_interrupted_demo_cleans_up(host: PrivateHost, user: dict[str, str], number: int) -> None:
     words = host.inside("env", "--default-signal=HUP", *DEMO)  # the tests may run under nohup
@@ -199,6 +204,7 @@ def test_interrupted_demo_cleans_up(host: PrivateHost, user: dict[str, str], num
     assert_is_empty(host)
 
 
+@pytest.mark.deep
 def test_make_announces_slow_installation(tmp_path: Path) -> None:
     offline = os.environ | {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": ""}
     variables = f"VENV={tmp_path}/venv", f"PYTHON={sys.executable}"
@@ -209,6 +215,7 @@ def test_make_announces_slow_installation(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.deep
 def test_make_retries_failed_installation(tmp_path: Path) -> None:
     venv_pip = tmp_path / "venv/bin/pip"
     offline = os.environ | {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": ""}

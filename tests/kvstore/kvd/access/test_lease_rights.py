@@ -152,7 +152,10 @@ def test_listing_skips_whole_pages_of_others(callers: Callers) -> None:
     for name, all_fields in ("KV_LEASE_GRANT", grants), ("KV_PUT", puts):
         with connect_as(OWNER, callers.node) as connection:
             procedure = PROCEDURES[name]
-            calls = [connection.submit(procedure, arguments(name, **f)) for f in all_fields]
+            head = header(deadline_ms=60_000)  # the last call waits for a thousand others
+            calls = [
+                connection.submit(procedure, arguments(name, head=head, **f)) for f in all_fields
+            ]
             assert {call.result().result.code for call in calls} == {kv.KV_OK}
     own_lease = callers.grant(b"own/listed")
     page = call(callers.tenant, "KV_LEASE_LIST", after=leases[0] - 1).ok

@@ -132,7 +132,6 @@ def test_scenario_without_faults() -> None:
     check_recovery(disk, possible)
 
 
-@pytest.mark.core(False)
 @pytest.mark.parametrize("end", [FaultyDisk.kill, FaultyDisk.lose_power])
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
