@@ -21,6 +21,7 @@ if [ -d ../shared/corpus ]; then
 else
     accept_skip "needs --corpus=DIR"
 fi
+# shellcheck disable=SC2013  # each line is one word
 for release in $(grep -oP '^    "[\d.]+": "\K\w+' tests/recorded/test_upgrade.py); do
     git cat-file -e "$release" 2>/dev/null || accept_skip "needs the commit $release"  # a shallow clone
 done
