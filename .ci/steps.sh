@@ -6,12 +6,17 @@
 export CI=true  # so that a failure in the core is final, too
 scratch=$(mktemp -d)
 chmod 755 "$scratch"
-touch "$scratch/times" "$scratch/accepted-skips"
-trap 'wait; print_times; rm -rf "$scratch"' EXIT
+touch "$scratch"/{times,notices,accepted-skips}
+trap 'wait; print_times; cat "$scratch/notices"; rm -rf "$scratch"' EXIT
+
+# notify TEXT: print a line at the end of the run, where it is seen.
+notify() {
+    echo "== $1" >>"$scratch/notices"
+}
 
 # accept_skip REASON: let tests skip because this machine lacks something that CI can't install.
 accept_skip() {
-    echo "== Some tests will skip: $1"
+    notify "Some tests were allowed to skip: $1"
     echo "$1" >>"$scratch/accepted-skips"
 }
 

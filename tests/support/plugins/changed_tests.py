@@ -1,10 +1,12 @@
 """The tests of a file that differ from an earlier commit, for the option --since.
 
-A test has changed if its own code has, or that of a helper, fixture or table that it uses in the
-same file. Comments, layout and markers don't count, and neither does the code of other files.
+A test has changed if its own code has, or that of a helper, fixture, table or import that it uses
+in the same file. Comments, layout and markers such as `deep` don't count, and neither does the code
+of other files.
 """
 
 import ast
+import re
 import subprocess
 from collections import defaultdict
 from functools import cache
@@ -12,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-_MARKER = "pytest.mark."
+_INERT_MARKER = re.compile(r"pytest\.mark\.(?!parametrize|usefixtures)")
 
 
 @cache
@@ -22,7 +24,9 @@ def changed_names(file: Path, commit: str) -> set[str]:
     changed = {
         name for name in new if list(map(ast.dump, new[name])) != list(map(ast.dump, old[name]))
     }
-    uses = {name: _used_names(statements) for name, statements in new.items()}
+    used_by_all = {name for name in new if "autouse=True" in ast.unparse(new[name])}
+    used_by_all |= _used_names(new.pop("pytestmark", []))
+    uses = {name: _used_names(statements) | used_by_all for name, statements in new.items()}
     while users := {name for name in uses.keys() - changed if uses[name] & changed}:
         changed |= users
     return changed
@@ -45,22 +49,31 @@ def _definitions(source: bytes) -> defaultdict[str, list[ast.stmt]]:
     definitions = defaultdict(list)
     for statement in ast.parse(source).body:
         if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-            statement.decorator_list = list(filter(_affects_test, statement.decorator_list))
+            decorators = statement.decorator_list
+            decorators[:] = [d for d in decorators if not _INERT_MARKER.match(ast.unparse(d))]
             definitions[statement.name].append(statement)
             continue
         for node in ast.walk(statement):
-            if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
-                definitions[node.id].append(statement)
+            match node:
+                case (
+                    ast.Name(name, ast.Store())
+                    | ast.Subscript(ast.Name(name), _, ast.Store())
+                    | ast.Attribute(ast.Name(name), _, ast.Store())
+                ):
+                    definitions[name].append(statement)
+                case ast.ImportFrom(module, aliases):  # each name apart from its neighbors
+                    for alias in aliases:
+                        definitions[alias.asname or alias.name].append(
+                            ast.ImportFrom(module, [alias], 0)
+                        )
     return definitions
 
 
-def _affects_test(decorator: ast.expr) -> bool:
-    text = ast.unparse(decorator)
-    return not text.startswith(_MARKER) or text.startswith(f"{_MARKER}parametrize")
-
-
 def _used_names(statements: list[ast.stmt]) -> set[str]:
-    """Return the names that statements mention. An argument may name a fixture."""
-    nodes = [node for statement in statements for node in ast.walk(statement)]
-    variables = {node.id for node in nodes if isinstance(node, ast.Name)}
-    return variables | {node.arg for node in nodes if isinstance(node, ast.arg)}
+    """Return the names that statements mention. An argument or a string may name a fixture."""
+    names = set()
+    for node in (node for statement in statements for node in ast.walk(statement)):
+        match node:
+            case ast.Name(name) | ast.arg(name) | ast.Constant(str(name)):
+                names.add(name)
+    return names
