@@ -9,6 +9,7 @@ import os
 from collections import Counter, defaultdict
 from collections.abc import Generator
 from contextlib import suppress
+from operator import add, sub
 from pathlib import Path
 from statistics import mean
 from time import monotonic
@@ -62,8 +63,7 @@ class CostMeter:
     def _since(self, start: Cost) -> Cost:
         return Cost(cpu_seconds(os.getpid()) - start.cpu_seconds, monotonic() - start.seconds)
 
-    def pytest_runtest_logstart(self) -> None:
-        self._shared = Cost(0, 0)
+    def pytest_collection_finish(self) -> None:
         self._start = self._since(Cost(0, 0))
 
     @pytest.hookimpl(wrapper=True)
@@ -87,10 +87,12 @@ class CostMeter:
             total, marker = self._since(self._start), item.get_closest_marker("deep")
             vars(report).update(
                 cpu_seconds=total.cpu_seconds,
-                own_cost=[whole - part for whole, part in zip(total, self._shared, strict=True)],
+                own_cost=list(map(sub, total, self._shared)),
                 is_deep=marker is not None,
                 is_exempt=is_in_core(item) or bool(marker and marker.args),
             )
+            # The next test starts here, which saves half of the measurements.
+            self._start, self._shared = Cost(*map(add, self._start, total)), Cost(0, 0)
         return report
 
 
