@@ -111,6 +111,7 @@ redis.Redis.get = get
 """
 
 
+@pytest.mark.deep
 def test_migration_from_redis(tmp_path: Path, redis_port: int) -> None:
     redis = pytest.importorskip("redis", reason="needs redis-py")
     values = {

@@ -36,6 +36,7 @@ def readiness() -> int:
             return response.status
 
 
+@pytest.mark.deep
 async def test_waiting_clients_leave_cut_off_learner(network: Network, tmp_path: Path) -> None:
     voter = RemoteKvd(network.hosts[1], address(1), tmp_path / "voter", "--id=1")
     options = "--id=2", f"--peers={voter.server}", f"--http-port={address(2)}:{HTTP_PORT}"

@@ -87,12 +87,13 @@ class CostMeter:
             total, marker = self._since(self._start), item.get_closest_marker("deep")
             vars(report).update(
                 cpu_seconds=total.cpu_seconds,
-                own_cost=list(map(sub, total, self._shared)),
+                own_cost=list(map(sub, total, self._shared, strict=True)),
                 is_deep=marker is not None,
                 is_exempt=is_in_core(item) or bool(marker and marker.args),
             )
             # The next test starts here, which saves half of the measurements.
-            self._start, self._shared = Cost(*map(add, self._start, total)), Cost(0, 0)
+            self._start = Cost(*map(add, self._start, total, strict=True))
+            self._shared = Cost(0, 0)
         return report
 
 

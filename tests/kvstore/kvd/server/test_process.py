@@ -186,6 +186,7 @@ def record(message: str, **fields: Any) -> logging.LogRecord:
 
 
 @given(st.text(), st.dictionaries(st.sampled_from(FIELDS), st.text() | st.integers()))
+@pytest.mark.deep
 def test_json_log_is_one_object_per_line(message: str, fields: dict[str, Any]) -> None:
     line = JsonLines(node_id=4).format(record(message, **fields))
     assert "\n" not in line
