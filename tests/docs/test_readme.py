@@ -29,7 +29,6 @@ from tests.kvstore.kvd.engine.etcd.cluster import EtcdCluster
 from tests.support.environment.network_namespaces import PrivateHost, command, first_line
 from tests.support.environment.ports import free_ports
 
-
 CALCULATOR = (PROJECT / "calc/README.md").read_text().partition("```sh")[0]
 """The examples before the recipe for a copy, which tests/calc/test_copy.py runs."""
 
