@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import warnings
 from typing import Any, NamedTuple
 
 import grpc
@@ -73,7 +74,9 @@ class ApiClient:
             connection.close()
         if http_response.status != http.HTTPStatus.OK:
             return Failure(fields["code"], fields["message"], http_response.status)
-        response = json_format.ParseDict(fields, response_type())
+        # `json_format` decodes both alphabets of base64 as that for URLs, so Python 3.15 warns.
+        with warnings.catch_warnings(action="ignore", category=FutureWarning):
+            response = json_format.ParseDict(fields, response_type())
         if fields != _json_fields(response):  # parsing would hide other names, types or defaults
             raise DifferenceError(f"JSON is not in etcd's form: {fields}")
         return response
