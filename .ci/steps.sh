@@ -100,7 +100,15 @@ fetch_programs() {
 # install_for_deep_tests VERSION: add the programs that are large, or have to be built.
 install_for_deep_tests() {
     bash .ci/install_tools --deep
-    CFLAGS=-O0 UWSGI_PROFILE=pyonly ".venv-$1/bin/python" -m pip install --quiet uwsgi==2.0.31
+    local libraries
+    libraries=$(".venv-$1/bin/python" -c 'import sysconfig; print(*sysconfig.get_config_vars("LIBDIR", "LIBPL"), sep="\n")')
+    # uWSGI embeds Python, which some builds of Python don't allow.
+    if xargs -d '\n' ls <<<"$libraries" | grep "^libpython$1\." >/dev/null; then
+        CFLAGS=-O0 UWSGI_PROFILE=pyonly ".venv-$1/bin/python" -m pip install --quiet uwsgi==2.0.31
+    else
+        notify "Python $1 has no libpython, so uWSGI can't be built for it."
+        accept_skip "needs uWSGI; run: pip install uwsgi"
+    fi
     if command -v micromamba >/dev/null; then
         bash .ci/install_kubernetes build/kubernetes
     else

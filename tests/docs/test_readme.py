@@ -49,7 +49,7 @@ def list_files(user: dict[str, str]) -> set[Path]:
     [
         pytest.param(CLUSTER_IN_PYTHON, marks=pytest.mark.core),
         *(
-            pytest.param(text, marks=pytest.mark.needs("socket owners"))
+            pytest.param(text, marks=[pytest.mark.deep, pytest.mark.needs("socket owners")])
             for text in (SERVICES, CALCULATOR)
         ),
     ],

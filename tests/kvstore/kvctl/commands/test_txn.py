@@ -123,7 +123,7 @@ def test_long_transaction_gets_advice() -> None:
         changes.txn(operation, "all")
 
 
-@pytest.mark.core(False)
+@pytest.mark.deep
 @given(st.text(max_size=40))
 def test_random_text_raises_request_error(text: str) -> None:
     try:
