@@ -25,7 +25,7 @@ from tests.rpcgen_py.runtime.transport.service import HOLD, PROGRAM, VERSION
 IGNORING_SIGPIPE = ["sh", "-c", 'trap "" PIPE; exec "$@"', "sh"]
 
 VXI11_CLIENT = f"""
-import sys, warnings
+import socket, sys, warnings
 warnings.simplefilter("ignore")
 import xdrlib3
 sys.modules["xdrlib"] = xdrlib3  # removed in Python 3.13
@@ -36,6 +36,8 @@ codecs = client.packer.pack_opaque, client.unpacker.unpack_opaque
 for _ in range(2):
     try:
         print(client.make_call({HOLD.number}, b"x", *codecs))
+        # Wait for the close, because the server may still answer a call that arrives before it.
+        assert client.sock.recv(1, socket.MSG_PEEK) == b""
     except (EOFError, ConnectionError):
         print("closed")
 """
@@ -83,5 +85,7 @@ def test_libtirpc_gets_its_reply(c_builder, kind):
         result.set_result(16)
         first, second = client.result(STEP_TIMEOUT)
         stopping.result(STEP_TIMEOUT)
-    assert (first, len(calls)) == ("value 16", 1)
-    assert second.endswith(("Unable to send", "Unable to receive"))
+    # The server may still answer the second call, if it arrives before the close.
+    is_answered = second == "value 16"
+    assert (first, len(calls)) == ("value 16", 1 + is_answered)
+    assert is_answered or second.endswith(("Unable to send", "Unable to receive"))
