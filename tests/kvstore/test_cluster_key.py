@@ -1,4 +1,4 @@
-"""What is derived from the cluster key, and the owners and modes that its file may have."""
+"""Secrets derived from the cluster key, and the permissions of its file."""
 
 import hmac
 import os

@@ -1,4 +1,4 @@
-"""Whom a node without a policy serves: each kind of caller, set of rights and listening address."""
+"""Access to a node without a policy, by caller, rights and listening address."""
 
 from itertools import combinations, product
 from typing import Any

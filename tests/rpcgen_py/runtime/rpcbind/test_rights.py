@@ -1,4 +1,4 @@
-"""Who may register with our portmapper, and whose entries they may remove."""
+"""Permissions to register and unregister with our portmapper."""
 
 import os
 import stat

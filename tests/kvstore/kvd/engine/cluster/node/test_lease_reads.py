@@ -1,4 +1,4 @@
-"""What a node tells a restricted caller about leases."""
+"""Lease reads by callers with restricted rights."""
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
